@@ -12,12 +12,11 @@ from __future__ import annotations
 
 import importlib.util
 import inspect
-import json
 import sys
 from dataclasses import dataclass, fields, replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import numpy as np
 import torch
@@ -27,16 +26,16 @@ from sklearn.decomposition import PCA
 from torch import nn
 
 from common import evaluation, pictures
-from common.cli import UserError, atomic_path
+from common.cli import UserError, atomic_path, read_json
 from common.data import Dataset, open_split, ordered
-from common.run import get_device
+from common.run import get_device, read_checkpoint
 
 
 @dataclass
 class Args:
     run: tyro.conf.Positional[Path]
     """folder of the run, such as runs/masklam/mine/default/seed1"""
-    env: str = ""
+    env: Annotated[str, tyro.conf.arg(aliases=["--data"])] = ""
     """name of the data set; empty: that of the run"""
     mask_source: str = ""
     """masks for a model that sees masks; empty: those of the run"""
@@ -49,19 +48,19 @@ class Args:
 def load_run(folder: Path, device: str = "auto") -> tuple[Any, Any, nn.Module, int]:
     """The script of a run as it was, as a module, the run's arguments, its latent action model and image size."""
     result = folder / "result.json"
-    if not result.exists() or "trained" not in (found := json.loads(result.read_text())):
+    if not result.exists() or "trained" not in (found := read_json(result)):
         raise UserError(f"{folder} is no run with a finished latent action model")
     spec = importlib.util.spec_from_file_location(found["script"], folder / f"{found['script']}.py")
     module = sys.modules[found["script"]] = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     values = found["args"] | {"device": device}
     for field in fields(module.Args):
-        if "Path" in field.type and values[field.name]:  # which JSON holds as a text
+        if "Path" in field.type and values.get(field.name):  # which JSON holds as a text
             values[field.name] = Path(values[field.name])
     run_args = module.Args(**values)
-    data = json.loads((folder / "args.json").read_text())
+    data = read_json(folder / "args.json")
     model = module.LatentActionModel(run_args, data["data.image_size"], data["data.action_dim"])
-    model.load_state_dict(torch.load(folder / "lam.pt", map_location="cpu", weights_only=True)["model"])
+    model.load_state_dict(read_checkpoint(folder / "lam.pt")["model"])
     return module, run_args, model.eval(), data["data.image_size"]
 
 

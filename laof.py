@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import torch
 import torch.nn.functional as F
@@ -32,7 +32,8 @@ from tqdm import tqdm
 from common import evaluation, pictures
 from common.cli import env_and_quick
 from common.data import Batch, normalise, open_split, random_rows, shuffled
-from common.run import Run, get_device, read_metrics
+from common.device import autocast, get_device
+from common.run import Run, read_metrics, seed_update
 from common.tasks import is_meta_world
 
 # isort: split
@@ -126,7 +127,7 @@ class Args:
     variant: str = ""
     """name of the run's folder; empty: made from the arguments that differ from the defaults"""
     device: str = "auto"
-    """cuda or cpu; auto takes the GPU if there is one"""
+    """cuda, cuda:N or cpu; auto takes the GPU if there is one"""
     compile: bool = torch.cuda.is_available()
     """torch.compile the loss"""
     log_every: int = 100
@@ -134,7 +135,11 @@ class Args:
     checkpoint_minutes: float = 5
     """time between two checkpoints; a rerun goes on from the last one"""
     track: bool = False
-    """send the metrics to Weights & Biases too"""
+    """send metrics, results and figures to Weights & Biases too"""
+    wandb_project_name: Annotated[str | None, tyro.conf.arg(aliases=["--wandb-project"])] = None
+    """W&B project; None: WANDB_PROJECT, or latent-actions"""
+    wandb_entity: str | None = None
+    """W&B team or user; None: WANDB_ENTITY, or your default"""
 
 
 # --- method: defaults ---
@@ -271,7 +276,7 @@ class UNet(nn.Module):
         x = self.bottleneck(x)
         for level, other in zip(self.up, beside):
             x = level(torch.cat([x, other], dim=1))
-        return torch.tanh(self.head(torch.cat([x, *image], dim=1))) / 2
+        return torch.tanh(self.head(torch.cat([x, *image], dim=1)).float()) / 2  # in bfloat16 it would be 1 too soon
 
 
 class LatentActionModel(nn.Module):
@@ -299,7 +304,7 @@ def load_raft(args: Args) -> nn.Module:
             raft.load_state_dict(torch.load(args.raft_checkpoint, map_location="cpu", weights_only=True))
         else:
             raft.load_state_dict(weights.get_state_dict(progress=True))
-    except (OSError, RuntimeError) as error:  # no network, no such file, or the other RAFT
+    except Exception as error:  # no network, no such file, a damaged one, or the other RAFT
         raise UserError(
             f"the weights of RAFT {args.raft} do not load ({type(error).__name__}); get {weights.url} and add "
             f"--raft-checkpoint FILE"
@@ -328,7 +333,10 @@ def flow_picture(raft: nn.Module, window: Tensor, args: Args) -> Tensor:
     size = window.shape[-1]
     large = max(size, 128)  # RAFT's least
     pair = (F.interpolate(2 * window[:, frame], size=(large, large), mode="bilinear") for frame in (2, NEXT))
-    flow = raft(*pair, num_flow_updates=args.raft_iterations)[-1].float()
+    # RAFT gives grid_sample a batch with a row for every 8 x 8 pixels, and cuDNN refuses 65,536 rows.
+    chunk_size = max(1, 65_535 // (large // 8) ** 2)
+    chunks = zip(*(frames.chunk(math.ceil(len(frames) / chunk_size)) for frames in pair))
+    flow = torch.cat([raft(*chunk, num_flow_updates=args.raft_iterations)[-1] for chunk in chunks]).float()
     x, y = (F.adaptive_avg_pool2d(flow, size) * (size / large)).unbind(1)
     speed = (torch.hypot(x, y) / (args.flow_scale * math.sqrt(2) * size)).clamp(max=1)[:, None]
     hue = torch.atan2(y, x) * (3 / math.pi)  # in sixths of a turn
@@ -401,9 +409,9 @@ def train(
     save_time, begin = log_time, log_time - saved["seconds"]
     bar = tqdm(range(start, updates), stage, updates, initial=start, unit="update", disable=None)  # in terminals only
     for step, batch in zip(bar, batches(start=start)):
-        torch.manual_seed(args.seed << 32 | step)  # random numbers in a loss follow from the update, also after a kill
+        seed_update(args.seed, step)  # random numbers in a loss follow from the update, also after a kill
         optimizer.param_groups[0]["lr"] = lr * schedule(args, stage, step, updates)
-        with torch.autocast(device.type, torch.bfloat16, enabled=device.type == "cuda"):
+        with autocast(device):
             logs = loss_fn(batch)
         optimizer.zero_grad()
         logs["loss"].backward()
@@ -462,6 +470,7 @@ def main(args: Args) -> None:
     draw(test_set, FIELDS, device)
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
     if args.stages == "lam":
+        run.close()
         return
 
     # Stage 2: a policy that predicts those latent actions from the current frames alone.
@@ -492,6 +501,7 @@ def main(args: Args) -> None:
         train(run, args, f"decoder-{count}", of_budget, partial(decoder_loss, of_budget), of_rows)
         run.once(f"policy-{count}", partial(evaluation.rollout, partial(act, of_budget), test_set, args, device))
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
+    run.close()
 
 
 if __name__ == "__main__":

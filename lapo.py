@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import torch
 import torch.nn.functional as F
@@ -31,7 +31,8 @@ from tqdm import tqdm
 from common import evaluation, pictures
 from common.cli import env_and_quick
 from common.data import Batch, normalise, open_split, random_rows, shuffled
-from common.run import Run, get_device, read_metrics
+from common.device import autocast, get_device
+from common.run import Run, read_metrics, seed_update
 from common.tasks import is_meta_world
 
 # isort: split
@@ -108,7 +109,7 @@ class Args:
     variant: str = ""
     """name of the run's folder; empty: made from the arguments that differ from the defaults"""
     device: str = "auto"
-    """cuda or cpu; auto takes the GPU if there is one"""
+    """cuda, cuda:N or cpu; auto takes the GPU if there is one"""
     compile: bool = torch.cuda.is_available()
     """torch.compile the loss"""
     log_every: int = 100
@@ -116,7 +117,11 @@ class Args:
     checkpoint_minutes: float = 5
     """time between two checkpoints; a rerun goes on from the last one"""
     track: bool = False
-    """send the metrics to Weights & Biases too"""
+    """send metrics, results and figures to Weights & Biases too"""
+    wandb_project_name: Annotated[str | None, tyro.conf.arg(aliases=["--wandb-project"])] = None
+    """W&B project; None: WANDB_PROJECT, or latent-actions"""
+    wandb_entity: str | None = None
+    """W&B team or user; None: WANDB_ENTITY, or your default"""
 
 
 # --- method: defaults ---
@@ -313,9 +318,9 @@ def train(
     save_time, begin = log_time, log_time - saved["seconds"]
     bar = tqdm(range(start, updates), stage, updates, initial=start, unit="update", disable=None)  # in terminals only
     for step, batch in zip(bar, batches(start=start)):
-        torch.manual_seed(args.seed << 32 | step)  # random numbers in a loss follow from the update, also after a kill
+        seed_update(args.seed, step)  # random numbers in a loss follow from the update, also after a kill
         optimizer.param_groups[0]["lr"] = lr * schedule(args, stage, step, updates)
-        with torch.autocast(device.type, torch.bfloat16, enabled=device.type == "cuda"):
+        with autocast(device):
             logs = loss_fn(batch)
         optimizer.zero_grad()
         logs["loss"].backward()
@@ -371,6 +376,7 @@ def main(args: Args) -> None:
     draw(test_set, FIELDS, device)
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
     if args.stages == "lam":
+        run.close()
         return
 
     # Stage 2: a policy that predicts those latent actions from the current frames alone.
@@ -401,6 +407,7 @@ def main(args: Args) -> None:
         train(run, args, f"decoder-{count}", of_budget, partial(decoder_loss, of_budget), of_rows)
         run.once(f"policy-{count}", partial(evaluation.rollout, partial(act, of_budget), test_set, args, device))
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
+    run.close()
 
 
 if __name__ == "__main__":

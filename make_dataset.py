@@ -20,7 +20,7 @@ import sys
 import zlib
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import gymnasium
 import numpy as np
@@ -33,6 +33,7 @@ from common.experts import Expert, ExpertName, load_expert
 from common.tasks import get_task, is_meta_world
 
 SPLITS = ("train", "test")
+Render = Literal["clean", "distractor", "both"]
 
 
 @dataclass(frozen=True)
@@ -51,7 +52,7 @@ class Args:
     """laom: the paper's (Control Suite), downloaded; student: small copies in experts/; scripted: Meta-World's own"""
     expert_dir: Path | None = None
     """folder of the expert's files; None: the usual place"""
-    renders: tuple[Literal["clean", "distractor"], ...] = ("clean", "distractor")
+    renders: Annotated[tuple[Render, ...], tyro.conf.arg(aliases=["--render"])] = ("clean", "distractor")
     """which renders to store"""
     quality: Literal["full", "fast"] = "full"
     """fast: no shadows, reflections and multisampling; 7 (Meta-World) to 15 times as fast without a GPU"""
@@ -73,6 +74,10 @@ class Args:
     """folder of the data sets"""
     workers: int = len(os.sched_getaffinity(0))
     """processes; they have no influence on what is written"""
+
+    def __post_init__(self) -> None:
+        if "both" in self.renders:
+            object.__setattr__(self, "renders", ("clean", "distractor"))
 
 
 def defaults(env: str, quick: bool) -> Args:
@@ -170,7 +175,10 @@ def main(args: Args) -> None:
 
     folder = args.data_dir / args.env
     if not (folder / "meta.json").exists() and any(folder.glob("*/*.h5")):
-        raise UserError(f"{folder} holds files of an earlier version; delete it, or take another --data-dir")
+        raise UserError(
+            f"{folder} holds files of an earlier version; take another --data-dir, or convert them: "
+            f"python import_data.py legacy {args.data_dir} --data-dir NEW"
+        )
     clips = {}
     for split in SPLITS:  # what is missing (clips, the expert, OpenGL) shows here, or is downloaded once
         env, _ = make_player(args, split)
@@ -201,7 +209,8 @@ def main(args: Args) -> None:
 
     settings = {name: value for name, value in asdict(args).items() if name not in ("data_dir", "workers")}
     settings |= {"action_dim": get_task(args.env).action_dim, "shards": shards, "clips": clips}
-    keep_settings(folder / "meta.json", settings, f"Repeat them to go on, take another --data-dir, or delete {folder}.")
+    advice = f"Repeat them to go on, take another --data-dir, or delete {folder}."
+    keep_settings(folder / "meta.json", settings, advice, asdict(defaults(args.env, args.quick)))
     in_processes(make_shard, jobs, args.workers, args.env)
 
     datasets = [

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import ctypes
+import errno
 import json
 import multiprocessing
 import os
@@ -30,6 +31,18 @@ class UserError(SystemExit):
     """Something that the user can mend, in one line. Nobody has to catch it: Python prints it and ends with code 1."""
 
 
+def sync(path: Path) -> None:
+    """Waits until a file is on the disk. Without this, a power cut after a rename can leave the new name empty."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP):  # not every file system can
+            raise
+    finally:
+        os.close(descriptor)
+
+
 @contextlib.contextmanager
 def atomic_path(path: Path) -> Iterator[Path]:
     """A path to write to, which is renamed to `path` when the block ends well: no half-written file has its name."""
@@ -41,9 +54,20 @@ def atomic_path(path: Path) -> Iterator[Path]:
     temporary = path.with_name(f".{secrets.token_hex(4)}.{path.name}")
     try:
         yield temporary
+        sync(temporary)
         os.replace(temporary, path)
     finally:
         temporary.unlink(missing_ok=True)
+
+
+def read_json(path: Path) -> Any:
+    """The content of a JSON file. UserError if it is missing or damaged."""
+    try:
+        return json.loads(path.read_bytes())
+    except OSError as error:
+        raise UserError(f"{path} does not open ({error.strerror})") from error
+    except ValueError as error:
+        raise UserError(f"{path} is not valid JSON ({error})") from error
 
 
 def write_json(path: Path, value: Any) -> None:
@@ -58,15 +82,16 @@ def write_arrays(path: Path, arrays: dict[str, np.ndarray]) -> None:
             file.create_dataset(name, data=array)
 
 
-def keep_settings(path: Path, settings: dict[str, Any], advice: str) -> None:
+def keep_settings(path: Path, settings: dict[str, Any], advice: str, defaults: dict[str, Any] | None = None) -> None:
     """Writes the settings of what is about to be made, or compares them with those that it was begun with.
 
-    Raises UserError, which says what differs and ends in `advice`.
+    A setting that either side lacks counts as its value in `defaults`. Raises UserError, which says what differs and
+    ends in `advice`.
     """
-    new = json.loads(json.dumps(settings, default=str))  # as they are read back: no tuples and paths
     if not path.exists():
-        write_json(path, new)
-    old = json.loads(path.read_text())
+        write_json(path, settings)
+    # As they are read back: no tuples and paths.
+    old, new = (json.loads(json.dumps((defaults or {}) | each, default=str)) for each in (read_json(path), settings))
     if changed := [name for name in old | new if old.get(name) != new.get(name)]:
         changes = "; ".join(f"{name} was {old.get(name)}, is {new.get(name)}" for name in changed)
         raise UserError(f"{path.parent} was begun with other settings: {changes}. {advice}")

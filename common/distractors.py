@@ -18,7 +18,8 @@ from typing import Literal
 import numpy as np
 
 from common import media
-from common.cli import UserError
+from common.cli import UserError, sync
+from common.locks import lock
 from common.tasks import Task
 
 DAVIS_URL = "https://data.vision.ee.ethz.ch/csergi/share/davis/DAVIS-2017-trainval-480p.zip"
@@ -104,7 +105,9 @@ def own_clips(folder: Path, split: str) -> list[Path]:
 def davis_clips(davis_dir: Path, split: str) -> list[Path]:
     """The clips that DAVIS 2017 lists for a split, in sorted order."""
     if not davis_dir.exists():
-        download_davis(davis_dir)
+        with lock(davis_dir.with_name(f".{davis_dir.name}.lock"), wait=True):
+            if not davis_dir.exists():  # of jobs that start together, the first downloads it
+                download_davis(davis_dir)
     names = davis_dir / "ImageSets" / "2017" / ("train.txt" if split == "train" else "val.txt")
     clips = sorted(names.read_text().split()) if names.exists() else []
     paths = [davis_dir / "JPEGImages" / "480p" / clip for clip in clips]
@@ -127,8 +130,12 @@ def download_davis(davis_dir: Path) -> None:
             pooch.HTTPDownloader(progressbar=True, chunk_size=1 << 20)(DAVIS_URL, f"{folder}/davis.zip", None)
             with zipfile.ZipFile(f"{folder}/davis.zip") as archive:
                 archive.extractall(folder)  # which checks each file's CRC
+            for path in Path(folder, "DAVIS").rglob("*"):
+                sync(path)
             os.replace(f"{folder}/DAVIS", davis_dir)
     except (OSError, zipfile.BadZipFile) as error:
+        if davis_dir.exists():  # on a file system without locks, another job was faster
+            return
         raise UserError(
             f"{davis_dir} is missing, and its download failed ({error}). Put the archive's folder DAVIS there, give "
             "--davis-dir, or use --backgrounds synthetic"

@@ -14,6 +14,7 @@ import torch
 from torch import Tensor
 
 from common.data import Batch, Dataset, ordered
+from common.device import autocast
 from common.masks import unpack_masks
 from common.tasks import TASKS
 
@@ -26,7 +27,7 @@ def outputs(
 ) -> Tensor:
     """`function` (B, ...) of the transitions t (N,), sorted: float32 (N, ...) on the CPU."""
     torch.manual_seed(SEED)  # for a method that draws random numbers; training sets its own seed in every update
-    with torch.autocast(device.type, torch.bfloat16, enabled=device.type == "cuda"):
+    with autocast(device):
         return torch.cat([function(batch).float().cpu() for batch in ordered(dataset, fields, t, device)])
 
 
@@ -130,6 +131,7 @@ def rollout(act: Callable[[Tensor], Tensor], test_set: Dataset, args: Any, devic
     make, name = env_maker(test_set, args), f"{test_set.render}/observation"
     count, num_envs = args.eval_episodes, min(args.eval_envs, args.eval_episodes)
     returns, successes = [], []
+    torch.cuda.empty_cache()  # each environment's OpenGL context needs GPU memory that training has left cached
     # Else each process imports the method script, and torch with it.
     with mock.patch("__main__.__file__", None, create=True):
         vector = gymnasium.vector.AsyncVectorEnv([make] * num_envs, context="spawn")
@@ -140,7 +142,7 @@ def rollout(act: Callable[[Tensor], Tensor], test_set: Dataset, args: Any, devic
             frames = np.repeat(observation[name][:, None], 3, axis=1)
             total, success, running = np.zeros(num_envs), np.zeros(num_envs, bool), np.ones(num_envs, bool)
             while running.any():  # those that have ended go on, but do not count
-                with torch.inference_mode(), torch.autocast(device.type, torch.bfloat16, enabled=device.type == "cuda"):
+                with torch.inference_mode(), autocast(device):
                     action = act(torch.from_numpy(frames).to(device)).float().clamp(-1, 1).cpu().numpy()
                 observation, reward, terminated, truncated, _ = envs.step(action)
                 frames = np.concatenate([frames[:, 1:], observation[name][:, None]], axis=1)

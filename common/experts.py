@@ -69,7 +69,10 @@ def load_expert(env: str, name: ExpertName, expert_dir: Path | None = None) -> E
         path = Path(expert_dir or STUDENTS) / file
     if not path.exists():
         raise UserError(f"--expert-dir {expert_dir} has no {file}, the {name} expert for {env}")
-    return student(path) if name == "student" else laom_teacher(path)
+    try:
+        return student(path) if name == "student" else laom_teacher(path)
+    except Exception as error:  # its type depends on the format and on where the damage is
+        raise UserError(f"{path} is damaged, or not the {name} expert for {env} ({type(error).__name__})") from error
 
 
 def download_laom(env: str) -> Path:
@@ -78,6 +81,7 @@ def download_laom(env: str) -> Path:
 
     file, sha256 = LAOM_FILES[env]
     try:
+        (pooch.os_cache("laom") / file).parent.mkdir(parents=True, exist_ok=True)  # in pooch, jobs would race for it
         return Path(pooch.retrieve(LAOM_URL + file, sha256, fname=file, path=pooch.os_cache("laom")))
     except (OSError, ValueError) as error:  # no network, or another file than the published one
         raise UserError(

@@ -86,8 +86,12 @@ def contact_sheet(path: Path, *datasets: Dataset) -> None:
 
 def curves(path: Path, metrics: list[dict[str, Any]]) -> None:
     """Draws every number that was logged more than once over the updates, from the lines of metrics.jsonl."""
+    if not metrics:
+        return
     numbers = pd.DataFrame(metrics).drop(columns="time").melt(["stage", "step"]).dropna()
     series = [(names, lines) for names, lines in numbers.groupby(["stage", "variable"], sort=False) if len(lines) > 1]
+    if not series:
+        return
     rows = -(-len(series) // 4)
     figure, axes = plt.subplots(rows, 4, figsize=(14.4, 2.6 * rows), squeeze=False)
     for axis in axes.flat[len(series) :]:

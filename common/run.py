@@ -9,11 +9,10 @@ result.json     what was measured so far
 
 from __future__ import annotations
 
-import ast
 import dataclasses
 import json
 import math
-import platform
+import secrets
 import shlex
 import shutil
 import subprocess
@@ -23,31 +22,26 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import torch
 from tqdm import tqdm
 
-from common.cli import UserError, atomic_path, keep_settings, write_json
+from common import run_folder
+from common.cli import UserError, atomic_path, keep_settings, read_json, write_json
 from common.data import Dataset
+from common.device import describe, get_device, machine
+from common.saved_script import code_of as code_of
+from common.saved_script import require_same_code
+from common.tracking import Tracker
 
 # Arguments that change neither the data nor the method: a run may go on with others.
 FREE = {"stages", "num_labels", "data_dir", "runs_dir", "clips_dir", "variant", "device", "eval_envs", "compile"}
-FREE |= {"log_every", "checkpoint_minutes", "track"}
+FREE |= {"log_every", "checkpoint_minutes", "track", "wandb_project_name", "wandb_entity"}
 
 
-def get_device(name: str) -> torch.device:
-    """auto: the GPU, if there is one. Sets torch up for speed."""
-    torch.set_float32_matmul_precision("high")
-    torch.backends.cudnn.benchmark = True
-    torch.backends.cudnn.benchmark_limit = 0  # try all algorithms; the default stops after ten
-    return torch.device(("cuda" if torch.cuda.is_available() else "cpu") if name == "auto" else name)
-
-
-def machine() -> str:
-    """The processor that computes: results in the third digit and all speeds depend on it."""
-    if torch.cuda.is_available():
-        return torch.cuda.get_device_name()
-    names = [line for line in Path("/proc/cpuinfo").read_text().splitlines() if line.startswith("model name")]
-    return names[0].partition(": ")[2] if names else platform.machine()
+def seed_update(seed: int, step: int) -> None:
+    """Seeds torch for one update. The two numbers are hashed, since the CPU generator keeps only 32 bits of a seed."""
+    torch.manual_seed(int(np.random.SeedSequence([seed, step]).generate_state(1, np.uint64)[0]))
 
 
 def difference(args: Any, default: Any) -> str:
@@ -61,9 +55,9 @@ def difference(args: Any, default: Any) -> str:
     return "_".join(parts) or "default"
 
 
-def code_of(script: Path) -> str:
-    """What a script does: its code without comments and line breaks."""
-    return ast.dump(ast.parse(script.read_text()))
+def fixed_settings(args: Any) -> dict[str, Any]:
+    """The arguments that must stay the same throughout a run."""
+    return {name: value for name, value in dataclasses.asdict(args).items() if name not in FREE}
 
 
 class Run:
@@ -71,43 +65,65 @@ class Run:
 
     def __init__(self, args: Any, default: Any, script: str, dataset: Dataset) -> None:
         self.name, self.transitions = Path(script).stem, len(dataset.transitions)
-        variant = args.variant or difference(args, default)
+        device = get_device(args.device)
+        variant = run_folder.shorten(args.variant or difference(args, default))
         self.dir = args.runs_dir / self.name / args.env / variant / f"seed{args.seed}"
-        if not any([*self.dir.glob("*.pt"), *self.dir.glob("curves.png")]):  # an earlier try ended before training
-            shutil.rmtree(self.dir, ignore_errors=True)
-        old_script = self.dir / Path(script).name
-        if old_script.exists() and code_of(old_script) != code_of(Path(script)):
-            raise UserError(
-                f"{script} was edited since the run in {self.dir} began. Name a new run with --variant NAME, or delete "
-                f"that folder; the script as it was is {old_script}"
-            )
-        with atomic_path(old_script) as path:
-            shutil.copy(script, path)
-        settings = {name: value for name, value in dataclasses.asdict(args).items() if name not in FREE}
-        settings |= {f"data.{name}": value for name, value in dataset.meta.items()}
-        keep_settings(self.dir / "args.json", settings, f"Go back to them, choose a --variant, or delete {self.dir}.")
-        commit = ["git", "-C", str(Path(script).parent), "describe", "--always", "--dirty", "--exclude=*"]
+        settings = fixed_settings(args) | {f"data.{name}": value for name, value in dataset.meta.items()}
+        self.lock = run_folder.claim(self.dir)
+        try:
+            self.begin_or_resume(Path(script), settings, fixed_settings(default))
+        except UserError:
+            self.lock.close()
+            raise
+
         self.result: dict[str, Any] = {
             "script": self.name,
             "difference": difference(args, default),
             "args": dataclasses.asdict(args),
         }
+        if any(value.get("distilled") for name, value in dataset.meta.items() if name.endswith(" masks")):
+            self.result["distilled"] = True
         if (self.dir / "result.json").exists():
-            self.result |= json.loads((self.dir / "result.json").read_text())
+            self.result |= read_json(self.dir / "result.json")
+        commit = ["git", "-C", str(Path(script).parent), "describe", "--always", "--dirty", "--exclude=*"]
         self.origin = {  # of the stages that follow
             "command": shlex.join(["python", *sys.argv]),
             "commit": subprocess.run(shlex.join(commit), shell=True, capture_output=True, text=True).stdout.strip(),
-            "machine": machine(),
+            "machine": machine(device),
             "torch": torch.__version__,
         }
-        self.wandb = None
-        if args.track:
-            import wandb  # only here: it is slow to import
 
-            name = "-".join([*self.dir.parts[-4:], str(int((self.dir / "args.json").stat().st_mtime))])
-            self.wandb = wandb.init(project="latent-actions", id=name, resume="allow", config=settings, dir=self.dir)
-        state = "is finished" if self.is_finished(args) else f"trains on {self.transitions:,} transitions"
-        print(f"{self.dir} {state}", flush=True)
+        self.tracker = None
+        if args.track:
+            self.record(wandb_id=self.result.get("wandb_id", secrets.token_hex(6)))
+            config = settings | {"script": self.name, "variant": variant}
+            self.tracker = Tracker(self.dir, self.result["wandb_id"], args, config)
+        self.wandb = self.tracker.run if self.tracker else None  # for scripts that log more
+        if self.is_finished(args):
+            print(f"{self.dir} is finished", flush=True)
+            self.close()
+        else:
+            print(f"{self.dir} trains on {self.transitions:,} transitions; {describe(device)}", flush=True)
+
+    def begin_or_resume(self, script: Path, settings: dict[str, Any], defaults: dict[str, Any]) -> None:
+        """Saves the settings and script of a new run, or checks them against those of the run in the folder."""
+        run_folder.clear_false_start(self.dir, script)
+        saved = self.dir / script.name
+        if saved.exists():
+            require_same_code(script, saved)
+        advice = f"Go back to them, choose a --variant, or delete {self.dir}."
+        keep_settings(self.dir / "args.json", settings, advice, defaults)
+        if not saved.exists():
+            with atomic_path(saved) as path:
+                shutil.copy(script, path)
+
+    def close(self) -> None:
+        """Sends the final results and figures to Weights & Biases, and releases the folder."""
+        if self.tracker:
+            self.tracker.publish(self.result)
+            self.tracker.run.finish()
+            self.tracker = self.wandb = None
+        self.lock.close()
 
     def is_finished(self, args: Any) -> bool:
         wanted = {f"policy-{count}" for count in args.num_labels if args.stages == "all"}
@@ -119,10 +135,9 @@ class Run:
         if "loss" not in values or not sys.stderr.isatty():  # in a terminal, the bar shows the loss
             tqdm.write(f"{stage} {step:,}: " + ", ".join(f"{name} {value:.4g}" for name, value in values.items()))
             sys.stdout.flush()
-        with open(self.dir / "metrics.jsonl", "a") as file:
-            file.write(json.dumps({"stage": stage, "step": step, "time": time.time()} | values) + "\n")
-        if self.wandb:
-            self.wandb.log({f"{stage}/{name}": value for name, value in values.items()} | {f"{stage}/step": step})
+        append_line(self.dir / "metrics.jsonl", {"stage": stage, "step": step, "time": time.time()} | values)
+        if self.tracker:
+            self.tracker.log(stage, step, values)
         if bad := [name for name, value in values.items() if not math.isfinite(value)]:
             flag = f"--{stage.partition('-')[0]}"
             raise UserError(
@@ -141,6 +156,8 @@ class Run:
             self.record(**{name: measure()})
             numbers = {key: value for key, value in self.result[name].items() if isinstance(value, float)}
             print(f"{name}: " + ", ".join(f"{key} {value:.4g}" for key, value in numbers.items()), flush=True)
+            if self.tracker:
+                self.tracker.publish(self.result)
 
     def save(self, stage: str, state: dict[str, Any]) -> None:
         """Saves a stage: its model, step and seconds, and what it needs to go on."""
@@ -153,17 +170,36 @@ class Run:
     def load(self, stage: str) -> dict[str, Any] | None:
         """What was saved of a stage, on the CPU; None if nothing was."""
         path = self.dir / f"{stage}.pt"
-        if not path.exists():
-            return None
-        try:
-            return torch.load(path, map_location="cpu", weights_only=True)
-        except (RuntimeError, EOFError) as error:  # torch does not say which file it is
-            raise UserError(f"{path} does not open ({error}); delete {self.dir}, and start again") from error
+        return read_checkpoint(path) if path.exists() else None
+
+
+def read_checkpoint(path: Path) -> dict[str, Any]:
+    """A saved stage, on the CPU. UserError if the file is missing or damaged."""
+    try:
+        return torch.load(path, map_location="cpu", weights_only=True)
+    except (FileNotFoundError, PermissionError) as error:
+        raise UserError(f"{path} does not open ({error.strerror})") from error
+    except Exception as error:  # its type depends on where the damage is, and torch does not name the file
+        advice = f"restore it, or delete {path.parent} and start again"
+        raise UserError(f"{path} does not open, it is damaged ({type(error).__name__}); {advice}") from error
+
+
+def append_line(path: Path, values: dict[str, Any]) -> None:
+    """Appends a line of JSON, which starts on a new line even if the last one is torn."""
+    with open(path, "ab+") as file:
+        file.seek(max(file.tell() - 1, 0))
+        separator = "" if file.read(1) in (b"", b"\n") else "\n"
+        file.write(f"{separator}{json.dumps(values)}\n".encode())
 
 
 def read_metrics(run_dir: Path) -> list[dict[str, Any]]:
     """The lines of metrics.jsonl, one for each stage and step: what was logged last counts."""
     lines: dict[tuple[str, int], dict[str, Any]] = {}
-    for line in map(json.loads, (run_dir / "metrics.jsonl").read_text().splitlines()):
+    path = run_dir / "metrics.jsonl"
+    for text in path.read_bytes().splitlines() if path.exists() else []:
+        try:
+            line = json.loads(text)
+        except ValueError:  # torn by a power cut or a full disk
+            continue
         lines.setdefault((line["stage"], line["step"]), {}).update(line)
     return list(lines.values())

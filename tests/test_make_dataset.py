@@ -124,5 +124,5 @@ def test_what_cannot_be_made_is_refused_in_a_line(data_dir, env, words, message)
 def test_files_of_an_earlier_version_are_refused(tmp_path):
     (tmp_path / DCS / "train").mkdir(parents=True)
     (tmp_path / DCS / "train" / "00000.h5").touch()
-    with pytest.raises(UserError, match="holds files of an earlier version; delete it"):
+    with pytest.raises(UserError, match=r"holds files of an earlier version; .* import_data\.py legacy"):
         make_dataset.main(arguments(tmp_path, DCS))

@@ -114,10 +114,10 @@ def test_nothing_goes_on_with_something_else(simulated, monkeypatch):
     monkeypatch.syspath_prepend(simulated)
     source = (ROOT / "lapo.py").read_text()
     script, flags = simulated / "mine.py", ("--env", "cheetah-run", "--stages", "lam", "--variant", "x")
+    flags += ("--lam-updates", "2")
     for text, labels in (source, "100"), (source.replace("# Stage 1:", "# The first stage:"), "50"):
         script.write_text(text)
-        process = start("mine", simulated, *flags, "--num-labels", labels)
-        assert "Traceback" not in process.communicate()[0] and process.returncode == 0
+        run("mine", simulated, *flags, "--num-labels", labels)
     assert "latent_dim was 16, is 8" in refusal("mine", simulated, *flags, "--latent-dim", "8")
     meta = simulated / "data" / "cheetah-run" / "meta.json"
     before = meta.read_text()

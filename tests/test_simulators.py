@@ -258,11 +258,11 @@ def test_davis_is_downloaded_whole_and_its_lists_decide(tmp_path, server, monkey
     Path(archive).write_bytes(content[: len(content) // 2])
     with pytest.raises(UserError, match="download failed"):
         names(config)
-    assert not list((tmp_path / "data").iterdir())
+    assert [path.name for path in (tmp_path / "data").iterdir()] == [".DAVIS.lock"]
     Path(archive).write_bytes(content)
     assert names(config, "cheetah-run") == ["a", "b", "c", "d"]  # the Control Suite's four
     assert names(config) == ["a", "b", "c", "d", "e", "f"] and names(config, split="test") == ["v1", "v2"]
-    assert [path.name for path in (tmp_path / "data").iterdir()] == ["DAVIS"]
+    assert {path.name for path in (tmp_path / "data").iterdir()} == {".DAVIS.lock", "DAVIS"}
 
     shutil.rmtree(config.davis_dir / "JPEGImages/480p/e")
     load_clips.cache_clear()

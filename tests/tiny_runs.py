@@ -3,6 +3,7 @@
 import contextlib
 import importlib
 from pathlib import Path
+from typing import Any
 
 import tyro
 
@@ -23,9 +24,15 @@ TINY = (
 )
 
 
-def run(script: str, folder: Path, *flags: str) -> None:
-    """Runs a script to its end in this process, which saves it the imports."""
+def parse(script: str, *flags: str) -> Any:
+    """The arguments of a tiny run."""
     module, words = importlib.import_module(script), [*f"{TINY} {SCRIPTS.get(script, '')}".split(), *flags]
     default = module.defaults(*env_and_quick(words, "cheetah-run"))
+    return tyro.cli(module.Args, default=default, args=words)
+
+
+def run(script: str, folder: Path, *flags: str) -> None:
+    """Runs a script to its end in this process, which saves it the imports."""
+    module = importlib.import_module(script)
     with contextlib.chdir(folder):
-        module.main(tyro.cli(module.Args, default=default, args=words))
+        module.main(parse(script, *flags))

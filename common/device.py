@@ -1,0 +1,66 @@
+"""The device that computes, and its precision."""
+
+from __future__ import annotations
+
+import os
+import platform
+from pathlib import Path
+
+import torch
+
+from common.cli import UserError
+
+
+def get_device(name: str) -> torch.device:
+    """The device of --device, set up for speed. auto: the GPU if there is one; UserError if it does not work."""
+    torch.set_float32_matmul_precision("high")
+    torch.backends.cudnn.benchmark = True
+    torch.backends.cudnn.benchmark_limit = 0  # try all algorithms; the default stops after ten
+    if name == "auto":
+        name = "cuda" if expects_gpu() else "cpu"
+    try:
+        device = torch.device(name)
+    except RuntimeError as error:
+        raise UserError(f"--device {name} is not a device; use auto, cpu, cuda or cuda:N") from error
+    if device.type != "cuda":
+        return device
+    if not torch.cuda.is_available():
+        raise UserError(
+            f"a GPU is expected, but torch {torch.__version__} cannot use one; install a torch build that fits the "
+            "CUDA version in nvidia-smi, or add --device cpu"
+        )
+    if device.index is not None:
+        if device.index >= torch.cuda.device_count():
+            raise UserError(f"--device {name}: the last visible GPU is cuda:{torch.cuda.device_count() - 1}")
+        torch.cuda.set_device(device)  # memory statistics and pinned memory use the current device
+    return device
+
+
+def expects_gpu() -> bool:
+    """Whether Slurm granted a GPU or the driver lists one, which it does even if it is too old for torch."""
+    if os.environ.get("CUDA_VISIBLE_DEVICES") == "":
+        return False
+    return os.environ.get("SLURM_GPUS_ON_NODE", "0") != "0" or torch.cuda.device_count() > 0
+
+
+def uses_bfloat16(device: torch.device) -> bool:
+    """GPUs before Ampere (T4, V100) only emulate bfloat16, and torch.compile skips graphs that use it there."""
+    return device.type == "cuda" and torch.cuda.is_bf16_supported(including_emulation=False)
+
+
+def autocast(device: torch.device) -> torch.autocast:
+    """Mixed precision on GPUs with native bfloat16, float32 elsewhere."""
+    return torch.autocast(device.type, torch.bfloat16, enabled=uses_bfloat16(device))
+
+
+def machine(device: torch.device | None = None) -> str:
+    """The name of `device`, by default of the GPU if there is one: speeds and the third digit depend on it."""
+    if torch.cuda.is_available() and (device is None or device.type == "cuda"):
+        return torch.cuda.get_device_name(device)
+    names = [line for line in Path("/proc/cpuinfo").read_text().splitlines() if line.startswith("model name")]
+    return names[0].partition(": ")[2] if names else platform.machine()
+
+
+def describe(device: torch.device) -> str:
+    """Device and precision, such as: cuda (Tesla T4), float32."""
+    return f"{device} ({machine(device)}), {'bfloat16 autocast' if uses_bfloat16(device) else 'float32'}"

@@ -1,0 +1,51 @@
+"""--track: a run's metrics, results and figures on Weights & Biases."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+
+from common.cli import UserError
+
+DEFAULT_PROJECT = "latent-actions"
+
+
+class Tracker:
+    """The W&B run of a run folder. The same `run_id` resumes it."""
+
+    def __init__(self, folder: Path, run_id: str, args: Any, config: dict[str, Any]) -> None:
+        import wandb  # only here: it is slow to import
+
+        self.folder = folder
+        self.sent: set[tuple[Path, int]] = set()  # figures, with their modification times
+        variant = f"{config['script']}/{args.env}/{folder.parent.name}"[:100]
+        project = getattr(args, "wandb_project_name", None)  # copies of older scripts lack these flags
+        try:
+            self.run = wandb.init(
+                project=project or os.environ.get("WANDB_PROJECT") or DEFAULT_PROJECT,
+                entity=getattr(args, "wandb_entity", None),
+                id=run_id,
+                name=os.environ.get("WANDB_NAME") or f"{variant}/{folder.name}",
+                resume="allow",
+                config=config,
+                dir=folder,
+            )
+        except wandb.Error as error:
+            raise UserError(f"--track: {' '.join(str(error).split())}") from error
+
+    def log(self, stage: str, step: int, values: dict[str, float]) -> None:
+        self.run.log({f"{stage}/{name}": value for name, value in values.items()} | {f"{stage}/step": step})
+
+    def publish(self, result: dict[str, Any]) -> None:
+        """Puts the measurements of result.json into the summary, and sends the figures that have changed."""
+        import wandb
+
+        for section, values in result.items():
+            if isinstance(values, dict) and section not in ("args", "stages"):
+                self.run.summary.update({f"{section}/{name}": value for name, value in values.items()})
+        for path in sorted(self.folder.glob("[!.]*.png")):
+            version = (path, path.stat().st_mtime_ns)
+            if version not in self.sent:
+                self.run.log({path.stem: wandb.Image(str(path))})
+                self.sent.add(version)
