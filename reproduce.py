@@ -15,6 +15,7 @@ import itertools
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 from collections import deque
@@ -26,8 +27,9 @@ from typing import Literal
 import torch
 import tyro
 
-from common.cli import UserError
+from common.cli import UserError, read_json
 from common.data import Dataset
+from common.saved_script import NOTICE, USE_SAVED_SCRIPT
 from common.tasks import TASKS
 
 DCS = ["cheetah-run", "walker-run", "hopper-hop", "humanoid-walk"]
@@ -42,6 +44,10 @@ METHODS = {
     "LAPO-Slots": "lapo_slots.py",
     "MaskLAM@GT": "masklam.py",
     "MaskLAM@SAM": "masklam.py --mask-source sam",
+}
+# Rows that the paper does not have; they run only if --methods names them.
+EXTRA_METHODS = {
+    "MaskLAM@SAM-distilled": "masklam.py --mask-source sam-distilled",
 }
 ABLATIONS = {
     "MaskLAM@GT": "masklam.py",
@@ -63,7 +69,7 @@ class Args:
     env: list[str] = field(default_factory=list)
     """tasks; none: those of the paper's experiment"""
     methods: list[str] = field(default_factory=list)
-    """rows such as LAPO MaskLAM@GT, or your own scripts such as my_masklam; for main-table, clean and label-budget"""
+    """rows such as LAPO MaskLAM@SAM-distilled, or your own scripts; for main-table, clean and label-budget"""
     seeds: int = 3
     """seeds 1 to this one"""
     quick: bool = False
@@ -78,6 +84,8 @@ class Args:
     """run the commands on this machine, so many at a time; with --slurm: at most so many at a time"""
     slurm: list[str] | None = None
     """submit them to Slurm; options of sbatch beside gpus-per-node=1 cpus-per-task=16 mem=64G time=24:00:00"""
+    dry_run: bool = False
+    """only print the commands, even with --jobs or --slurm"""
 
 
 def experiments(methods: list[str], quick: bool) -> dict[str, tuple[list[str], list[str]]]:
@@ -107,13 +115,27 @@ def python(script: str, env: str, args: Args, *words: str) -> str:
     return shlex.join(["python", script, "--env", env, *words, *folder])
 
 
+def sam_masks(folder: Path, distilled: bool) -> str:
+    """The name under which a dataset has, or will get, SAM's tracked or distilled masks. `sam` may be either kind."""
+    names = ["sam-distilled", "sam"] if distilled else ["sam", "sam-tracked"]
+    made = [name for name in names if (folder / f"{name}.json").exists()]
+    for name in made:
+        if bool(read_json(folder / f"{name}.json").get("distilled")) == distilled:
+            return name
+    kind = "distilled" if distilled else "tracked"
+    if f"sam-{kind}" in made:
+        raise UserError(f"{folder / f'sam-{kind}.json'} describes masks that are not {kind}; give them another name")
+    return f"sam-{kind}" if distilled or made else "sam"
+
+
 def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
     """The commands of all runs, by task and name. further: flags for the method scripts."""
     if args.methods and args.experiment not in ("main-table", "clean", "label-budget"):
         raise UserError(f"--methods is for main-table, clean and label-budget; {args.experiment} has its own")
-    if missing := [name for name in args.methods if name not in METHODS and not Path(f"{name}.py").exists()]:
-        raise UserError(f"--methods: there is no {missing[0]}.py; the paper's rows are {', '.join(METHODS)}")
-    methods = [METHODS.get(name, f"{name}.py") for name in args.methods or METHODS]
+    rows = METHODS | EXTRA_METHODS
+    if missing := [name for name in args.methods if name not in rows and not Path(f"{name}.py").exists()]:
+        raise UserError(f"--methods: there is no {missing[0]}.py; the built-in rows are {', '.join(rows)}")
+    methods = [rows.get(name, f"{name}.py") for name in args.methods or METHODS]
     if args.quick:
         methods = [method.removesuffix(" --policy-scale 32") for method in methods]
     by_task: dict[str, dict[str, str]] = {}
@@ -121,6 +143,8 @@ def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
     for envs, runs in table.values() if args.experiment == "all" else [table[args.experiment]]:
         for env, run, seed in itertools.product(args.env or envs, runs, range(1, args.seeds + 1)):
             script, *flags = run.split()
+            if flags[:1] == ["--mask-source"]:
+                flags[1] = sam_masks(args.data_dir / env, distilled=flags[1] == "sam-distilled")
             command = python(script, env, args, "--seed", str(seed), *flags, *further)
             name = re.sub(r" --(num-labels|stages)( \w+)+", "", f"{run} --env {env} --seed {seed}")
             by_task.setdefault(env, {}).setdefault(name.replace(" --", "_").replace(" ", "="), command)
@@ -142,8 +166,13 @@ def data_command(args: Args, env: str, runs: dict[str, str]) -> str:
     if not is_there("gt"):
         words = [*(["--quick"] if args.quick else []), "--backgrounds", args.backgrounds]
         commands.append(python("make_dataset.py", env, args, *words))
-    if any("mask-source=sam" in name for name in runs) and not is_there("sam"):
-        commands.append(python("make_masks.py", env, args))
+    for source, distilled in (("sam", False), ("sam-distilled", True)):
+        if any(f"mask-source={source}_" in name for name in runs):
+            masks = sam_masks(args.data_dir / env, distilled)
+            words = ["--distill"] if distilled else []
+            words += ["--name", masks] if masks != "sam" else []
+            if not is_there(masks):
+                commands.append(python("make_masks.py", env, args, *words))
     return " && ".join(commands)
 
 
@@ -155,19 +184,24 @@ def run_here(commands: dict[str, str], at_once: int, logs: Path) -> int:
     usual = {"OMP_WAIT_POLICY": "passive", "OMP_NUM_THREADS": str(max(1, len(os.sched_getaffinity(0)) // at_once))}
 
     def execute(name: str) -> bool:
-        log = logs / f"{name}.log"
-        environment = os.environ | usual | {"CUDA_VISIBLE_DEVICES": free.popleft()}
-        with open(log, "a") as file:
+        log = logs / f"{name.replace('/', '_')}.log"
+        environment = os.environ | usual | {"CUDA_VISIBLE_DEVICES": free.popleft(), USE_SAVED_SCRIPT: "1"}
+        with open(log, "a+", errors="replace") as file:
+            start = file.tell()
             ended = subprocess.run(["bash", "-c", commands[name]], env=environment, stdout=file, stderr=file)
+            file.seek(start)
+            notices = "".join(line for line in file if line.startswith(NOTICE))
         free.append(environment["CUDA_VISIBLE_DEVICES"])
-        print(f"{'FAILED' if ended.returncode else 'done'}: {log}", flush=True)
+        print(f"{notices}{'FAILED' if ended.returncode else 'done'}: {log}", flush=True)
         return ended.returncode == 0
 
     with ThreadPoolExecutor(at_once) as pool:
         return list(pool.map(execute, commands)).count(False)
 
 
+MAX_ARRAY_SIZE = 1000  # Slurm's usual limit
 JOB = """#!/bin/bash
+export MASKLAM_USE_SAVED_SCRIPT=1
 commands=(
 {commands}
 )
@@ -179,14 +213,20 @@ wait $!
 """
 
 
-def submit(commands: list[str], args: Args, logs: Path, after: str = "") -> str:
-    """Submits a job array, a task for each command, and returns its number. after: the array that must have ended."""
+def submit(commands: list[str], args: Args, logs: Path, after: str = "", needs: str = "") -> str:
+    """Submits a job array, a task for each command, and returns its number.
+
+    after: the array that must have ended. needs: the array that must have succeeded, or this one is cancelled.
+    """
     options = ["gpus-per-node=1", "cpus-per-task=16", "mem=64G", "time=24:00:00", *args.slurm]
     options += [f"array=0-{len(commands) - 1}" + (f"%{args.jobs}" if args.jobs else "")]
     options += ["requeue", "signal=B:USR1@60", f"output={logs}/slurm-%A_%a.log", "open-mode=append"]
-    options += [f"dependency=afterany:{after}"] if after else []
+    if conditions := [f"{kind}:{array}" for kind, array in (("afterany", after), ("afterok", needs)) if array]:
+        options += [f"dependency={','.join(conditions)}", "kill-on-invalid-dep=yes"]
     script = JOB.format(commands="\n".join(map(shlex.quote, commands)))
     sbatch = ["sbatch", "--parsable", *(f"--{option}" for option in options)]
+    if not shutil.which("sbatch"):
+        raise UserError("--slurm: sbatch is not on the PATH; use --jobs alone to run on this machine")
     ended = subprocess.run(sbatch, input=script, stdout=subprocess.PIPE, text=True)
     if ended.returncode:
         raise UserError(f"refused: {shlex.join(sbatch)}")  # and sbatch has said why
@@ -201,16 +241,19 @@ def main(args: Args, further: list[str]) -> None:
     by_task = run_commands(args, further)
     data = {f"data_{env}": command for env, runs in by_task.items() if (command := data_command(args, env, runs))}
     runs = {name: command for of_task in by_task.values() for name, command in of_task.items()}
-    if not args.jobs and args.slurm is None:
+    if args.dry_run or (not args.jobs and args.slurm is None):
         print(*data.values(), *runs.values(), sep="\n")
         return
     logs = args.runs_dir / "logs"
     logs.mkdir(parents=True, exist_ok=True)
     os.environ["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"  # so that python is this one
     if args.slurm is not None:
-        after = submit([*data.values()], args, logs) if data else ""
-        for first in range(0, len(runs), 1000):  # Slurm's usual limit
-            submit([*runs.values()][first : first + 1000], args, logs, after)
+        data_array = submit([*data.values()], args, logs) if data else ""
+        previous = ""
+        for first in range(0, len(runs), MAX_ARRAY_SIZE):
+            commands = [*runs.values()][first : first + MAX_ARRAY_SIZE]
+            # Slurm limits each array on its own, so under --jobs they take turns.
+            previous = submit(commands, args, logs, after=previous if args.jobs else "", needs=data_array)
     # Data sets are made one after the other, since each takes all cores.
     elif failed := run_here(data, 1, logs) + run_here(runs, args.jobs, logs):
         raise UserError(f"{failed} commands failed, see their logs; run the same command to try them again")

@@ -39,3 +39,27 @@ def test_wrong_weights_are_one_line(tmp_path):
         with pytest.raises(UserError, match=f"RAFT {size} .* get https://.*--raft-checkpoint") as error:
             laof.load_raft(laof.Args(raft=size, raft_checkpoint=tmp_path / name))
         assert "\n" not in str(error.value)
+
+
+def test_raft_gets_batches_that_cudnn_accepts():
+    """RAFT itself would take minutes on so many frames, so a difference of frames stands in for the flow."""
+    rows = []
+
+    def raft(first, second, num_flow_updates):
+        rows.append(len(first) * (first.shape[-1] // 8) ** 2)
+        return [(second - first)[:, :2]]
+
+    window = torch.rand(256, 4, 3, 8, 8) - 0.5
+    flow = laof.flow_picture(raft, window, laof.Args())
+    assert max(rows) < 65_536
+    torch.testing.assert_close(flow[[0, -1]], laof.flow_picture(raft, window[[0, -1]], laof.Args()))
+
+
+def test_bright_pixels_keep_their_gradient_in_bfloat16():
+    network = laof.UNet(0, width=2, size=8, latent_dim=2)
+    last = network.head[-1]
+    torch.nn.init.zeros_(last.weight)
+    torch.nn.init.constant_(last.bias, 3.5)
+    last.register_forward_hook(lambda module, inputs, output: output.bfloat16())  # as under autocast
+    network(torch.randn(2, 2)).sum().backward()
+    assert (last.bias.grad > 0).all()

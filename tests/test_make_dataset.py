@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
 import time
@@ -126,3 +127,19 @@ def test_files_of_an_earlier_version_are_refused(tmp_path):
     (tmp_path / DCS / "train" / "00000.h5").touch()
     with pytest.raises(UserError, match=r"holds files of an earlier version; .* import_data\.py legacy"):
         make_dataset.main(arguments(tmp_path, DCS))
+
+
+def test_a_setting_that_an_older_dataset_lacks_counts_as_its_default(data_dir, tmp_path):
+    meta = shutil.copytree(data_dir / DCS, tmp_path / DCS) / "meta.json"
+    older = meta.read_text().replace('"color_scale": 0.0,', "")
+    assert "color_scale" not in older
+    meta.write_text(older)
+    make_dataset.main(arguments(tmp_path, DCS))
+    assert meta.read_text() == older
+    with pytest.raises(UserError, match=r"color_scale was 0\.0, is 0\.1"):
+        make_dataset.main(arguments(tmp_path, DCS, "--color-scale", 0.1))
+
+
+def test_the_former_render_flag(tmp_path):
+    assert arguments(tmp_path, DCS, "--render", "clean").renders == ("clean",)
+    assert arguments(tmp_path, DCS, "--render", "both").renders == ("clean", "distractor")

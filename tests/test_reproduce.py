@@ -15,11 +15,12 @@ import pytest
 import tyro
 
 import reproduce
-from common.cli import UserError
+from common.cli import UserError, write_json
 from common.run import difference
 from reproduce import Args
 
 SLURM = Path(__file__).parents[2] / "shared/tools/one_node_slurm.sh"
+SMALL = ["gpus-per-node=0", "cpus-per-task=1", "mem=500M", "time=5"]
 
 
 def test_every_run_has_a_folder_of_its_own():
@@ -56,6 +57,28 @@ def test_missing_data_come_first(tmp_path, data_dir, capsys):
         reproduce.main(args, [])
 
 
+@pytest.mark.parametrize(
+    ("existing", "to_make", "sources"),
+    [
+        ({}, ["", " --distill --name sam-distilled"], ["sam", "sam-distilled"]),
+        ({"sam": {}}, [" --distill --name sam-distilled"], ["sam", "sam-distilled"]),
+        ({"sam": {"distilled": True}}, [" --name sam-tracked"], ["sam-tracked", "sam"]),
+        ({"sam": {"distilled": True}, "sam-tracked": {}}, [], ["sam-tracked", "sam"]),
+    ],
+)
+def test_tracked_and_distilled_masks_are_never_exchanged(existing, to_make, sources, data_dir, tmp_path, capsys):
+    dataset = shutil.copytree(data_dir / "planted", tmp_path / "push")
+    for name, settings in existing.items():
+        write_json(dataset / f"{name}.json", settings)
+        for shard in dataset.glob("*/?????.h5"):
+            shutil.copy(shard, shard.with_suffix(f".{name}.h5"))
+    methods = ["MaskLAM@SAM", "MaskLAM@SAM-distilled"]
+    reproduce.main(Args("main-table", ["push"], methods, seeds=1, data_dir=tmp_path, jobs=1, dry_run=True), [])
+    output = capsys.readouterr().out
+    assert re.findall(r"make_masks\.py --env push(.*?) --data-dir", output) == to_make
+    assert re.findall(r"--mask-source (\S+)", output) == sources
+
+
 @pytest.fixture
 def folder(tmp_path, monkeypatch) -> Path:
     """The current folder, with a method of one's own. The second seed begins anew once, the third one fails."""
@@ -89,15 +112,29 @@ def test_jobs_side_by_side(folder, data_dir, monkeypatch, capsys):
     assert {*logs} == {"4", "6"}
 
 
-@pytest.fixture
-def cluster(monkeypatch) -> Iterator[None]:
+def test_a_changed_script_is_reported_and_its_saved_copy_runs(folder, data_dir, monkeypatch, capsys):
+    monkeypatch.setenv("PYTHONPATH", str(Path(reproduce.__file__).parent))
+    (folder / "saved.py").write_text("open('resumed', 'w')")
+    (folder / "own.py").write_text("""
+from pathlib import Path
+from common.saved_script import require_same_code
+require_same_code(Path(__file__), Path("saved.py"))
+""")
+    reproduce.main(Args("main-table", env=["planted"], methods=["own"], seeds=1, data_dir=data_dir, jobs=1), [])
+    assert "Using the saved script saved.py" in capsys.readouterr().out
+    assert (folder / "resumed").exists()
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[None]:
     if shutil.which("slurmctld") is None or not SLURM.exists():
         pytest.skip("Slurm is not installed")
     folder = Path(tempfile.mkdtemp())  # pytest's own are closed to the user that the cluster's database runs as
     try:
         subprocess.run([SLURM, "start", folder], check=True)
-        monkeypatch.setenv("SLURM_CONF", str(folder / "slurm.conf"))
-        yield
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("SLURM_CONF", str(folder / "slurm.conf"))
+            yield
     finally:
         subprocess.run([SLURM, "stop", folder])
         shutil.rmtree(folder, ignore_errors=True)
@@ -113,8 +150,7 @@ def wait_for(condition: Callable[[], object]) -> None:
 def test_slurm(folder, cluster, capsys):
     """Runs wait for the data. One that reaches its time limit is queued again, alone."""
     (folder / "make_dataset.py").write_text("import pathlib, time; time.sleep(2); pathlib.Path('made').touch()")
-    small = ["gpus-per-node=0", "cpus-per-task=1", "mem=500M", "time=5"]
-    args = Args("main-table", env=["cheetah-run"], methods=["own"], seeds=2, slurm=small)
+    args = Args("main-table", env=["cheetah-run"], methods=["own"], seeds=2, slurm=SMALL)
     reproduce.main(args, ["--slow"])
     data, runs = re.findall(r"array (\d+)", capsys.readouterr().out)
     wait_for((folder / "start2").exists)
@@ -140,3 +176,23 @@ def test_slurm(folder, cluster, capsys):
     args.slurm = ["partition=none"]
     with pytest.raises(UserError, match="refused: sbatch"):
         reproduce.main(args, [])
+
+
+def queued(array: str, field: str) -> str:
+    return subprocess.check_output(["squeue", "--noheader", f"--jobs={array}", f"--format={field}"], text=True)
+
+
+def test_slurm_starts_no_run_without_its_data(folder, cluster, capsys):
+    (folder / "make_dataset.py").write_text("raise SystemExit(1)")
+    reproduce.main(Args("main-table", env=["cheetah-run"], methods=["own"], seeds=1, slurm=SMALL), [])
+    data, runs = re.findall(r"array (\d+)", capsys.readouterr().out)
+    wait_for(lambda: not queued(runs, "%i"))
+    assert os.listdir(folder / "runs/logs") == [f"slurm-{data}_0.log"]
+
+
+def test_slurm_arrays_take_turns_under_a_limit(folder, cluster, data_dir, capsys):
+    args = Args("main-table", ["planted"], ["own"], seeds=1001, data_dir=data_dir, jobs=2, slurm=[*SMALL, "hold"])
+    reproduce.main(args, [])
+    first, second = re.findall(r"array (\d+)", capsys.readouterr().out)
+    assert "%2" in queued(first, "%i")
+    assert f"afterany:{first}" in queued(second, "%E")

@@ -241,6 +241,22 @@ def server(tmp_path, monkeypatch) -> Iterator[tuple[str, Path]]:
         httpd.shutdown()
 
 
+def test_a_job_that_loses_the_race_for_davis_goes_on(tmp_path, server, monkeypatch):
+    url, web = server
+    write_clip(tmp_path / "DAVIS/JPEGImages/480p/a", 10, 20)
+    shutil.make_archive(str(web / "davis"), "zip", tmp_path, "DAVIS")
+    monkeypatch.setattr(distractors, "DAVIS_URL", f"{url}davis.zip")
+    for _ in range(2):  # both saw that it was missing
+        distractors.download_davis(tmp_path / "data/DAVIS")
+    assert os.listdir(tmp_path / "data") == ["DAVIS"]
+
+
+def test_a_damaged_expert_is_named(tmp_path):
+    (tmp_path / "cheetah-run.safetensors").write_bytes(b"cut")
+    with pytest.raises(UserError, match=r"cheetah-run\.safetensors is damaged"):
+        load_expert("cheetah-run", "student", tmp_path)
+
+
 def test_davis_is_downloaded_whole_and_its_lists_decide(tmp_path, server, monkeypatch):
     url, web = server
     clips = {"train": ["f", "b", "a", "d", "c", "e"], "val": ["v2", "v1"]}
