@@ -1,0 +1,212 @@
+"""Action files: which rows and columns of an array or a table are a recording's actions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import numpy as np
+
+from common.cli import UserError
+from common.media import naming
+from importers.tables import Table, column_name, is_number, read_table
+
+SUFFIXES = (".npy", ".csv", ".tsv", ".txt")
+INDEX = re.compile(r"|unnamed_0|i|id|idx|index|(frame|row|sample|step|time_?step)s?_?(id|idx|index|no|nr|num|number)?")
+TIME = re.compile(r"(t|ts|(\w+_)?(time|timestamps?|stamp)|elapsed|secs?|seconds|ms)(_([mun]?s|m?secs?|seconds))?")
+OTHER = re.compile(r"episode(_id|_index)?|task_index|date|datetime|file_?(name)?|image|path|reward|done")
+NOT_ACTIONS = re.compile("|".join(pattern.pattern for pattern in (INDEX, TIME, OTHER)))
+DATE_OR_FILE = re.compile(r"\d{4}-\d\d-\d\d|\d:\d\d|\.(png|jpe?g)$")
+CHOOSE = "--action-columns selects the actions"
+
+
+@dataclass
+class Actions:
+    values: np.ndarray  # (rows, A); integers if the file has no other numbers
+    names: list[str] | None = None
+    notes: list[str] = field(default_factory=list)  # what was inferred, for the user to check
+
+
+def read_actions(path: Path) -> np.ndarray:
+    """(rows, A), integers if the file has no other numbers."""
+    return load_actions(path).values
+
+
+def as_matrix(array: np.ndarray) -> np.ndarray:
+    """Actions of any number type as (rows, A), in a type in which sums and scaling do not overflow."""
+    if array.dtype.kind not in "biuf" or not array.ndim or not array.size:
+        raise ValueError(f"expected rows of numbers as actions, found {array.dtype} of shape {array.shape}")
+    if array.dtype != np.float32:
+        array = array.astype(np.float64 if array.dtype.kind == "f" else np.int64)
+    return array.reshape(len(array), -1)
+
+
+def load_actions(
+    path: Path,
+    frames: int | None = None,
+    times: np.ndarray | None = None,
+    columns: Sequence[str] = (),
+    header: bool | None = None,
+    headerless_siblings: bool = False,
+) -> Actions:
+    """The actions of a recording, checked against its number of frames.
+
+    times: of the frames in seconds, if known; they identify an unnamed time column.
+    columns: names or numbers of the action columns; by default all but index and time.
+    header: whether a first row of numbers is a header; by default inferred.
+    headerless_siblings: whether other tables of the same import start with data.
+    """
+    table = None
+    if path.suffix.lower() == ".npy":
+        actions = from_array(path, columns)
+    else:
+        table = read_table(path, NOT_ACTIONS)
+        notes: list[str] = []
+        if header is None:
+            header = has_numbered_header(table, frames, headerless_siblings, notes)
+        if header and table.names is None and len(table.rows) > 1:
+            del table.rows[0]
+        chosen = select(path, columns, table.names, table.width) if columns else action_columns(table, times, notes)
+        names = [table.names[column] for column in chosen] if table.names else None
+        actions = Actions(table.numbers(chosen), names, notes)
+
+    rows = len(actions.values)
+    if frames is not None and frames - rows not in (0, 1):
+        raise UserError(f"{path} has {rows} rows of actions for {frames} frames; expected {frames} or {frames - 1}")
+    finite = np.isfinite(actions.values).all(axis=1)
+    if not finite[: (frames or rows) - 1].all():  # the last frame's action is never used
+        row = int(finite.argmin())
+        place = f"line {table.rows[row].number}" if table else f"row {row}"
+        raise UserError(f"{path}, {place}: an action is missing or not finite")
+    if table and len(table.gaps) == 1 and rows + 1 == frames:
+        raise UserError(f"{path}, line {table.gaps[0]}: this empty row may be a missing action; fill or delete it")
+    if table and table.has_only_integers(chosen) and (abs(actions.values[finite]) < 2**63).all():
+        actions.values = actions.values[finite].astype(np.int64)
+    return actions
+
+
+def from_array(path: Path, columns: Sequence[str]) -> Actions:
+    with naming(path):
+        array = np.load(path)
+        names = None
+        if array.dtype.names:
+            fields = [(column_name(name), as_matrix(array[name])) for name in array.dtype.names]
+            names = [name for name, values in fields for _ in values.T]
+            array = np.hstack([values for _, values in fields])
+        if array.ndim > 2 and len(array) == 1:  # a batch of one
+            array = array[0]
+        values = as_matrix(array)
+    if columns:
+        values = values[:, select(path, columns, names, values.shape[1])]
+    elif names:
+        kept = [column for column, name in enumerate(names) if not NOT_ACTIONS.fullmatch(name)]
+        return Actions(values[:, kept], [names[column] for column in kept])
+    return Actions(values)
+
+
+def select(path: Path, columns: Sequence[str], names: list[str] | None, width: int) -> list[int]:
+    chosen = []
+    for column in columns:
+        if column.isdecimal() and int(column) < width:
+            chosen.append(int(column))
+        elif names and column_name(column) in names:
+            chosen += [place for place, name in enumerate(names) if name == column_name(column)]
+        else:
+            raise UserError(f"{path} has no column {column}, only {', '.join(names) if names else f'0 to {width - 1}'}")
+    return chosen
+
+
+def starts_with_data(path: Path) -> bool:
+    """Whether a file is a table that certainly has no header."""
+    if path.suffix.lower() == ".npy":
+        return False
+    table = read_table(path, NOT_ACTIONS)
+    return table.names is None and not table.starts_with_column_numbers()
+
+
+def has_numbered_header(table: Table, frames: int | None, headerless_siblings: bool, notes: list[str]) -> bool:
+    """Whether the table starts with pandas' header 0,1,... and not with an action that looks like it."""
+    rows = len(table.rows)
+    if not table.starts_with_column_numbers() or rows + 1 == frames:
+        return False
+    if rows - 1 == frames:
+        return True
+    # The number of rows allows both. pandas writes a decimal mark in every cell of a column of floats.
+    body = [table.cells(row) for row in range(1, min(rows, 1000))]
+    has_floats = any(all(re.search(r"[.,]|\de", cell) for cell in column if cell) for column in zip(*body))
+    first = table.rows[0].text
+    if has_floats:
+        notes.append(f"the first row, {first}, is taken as a header; if it is an action, add --action-header no")
+        return True
+    if headerless_siblings:
+        return False
+    if table.width > 1:
+        raise table.error(0, f"{first} may be a header or an action; add --action-header yes or --action-header no")
+    # Discrete actions often start with 0, the no-op.
+    notes.append("the first row, 0, is taken as an action; if it is a header, add --action-header yes")
+    return False
+
+
+def action_columns(table: Table, times: np.ndarray | None, notes: list[str]) -> list[int]:
+    """All columns but those that number, time or describe the rows."""
+    chosen: list[int] = []
+    for column, cell in enumerate(table.cells(0)):
+        name = table.names[column] if table.names else None
+        if not cell and not name and not any(table.cells(row)[column] for row in range(len(table.rows))):
+            continue
+        if name is not None and NOT_ACTIONS.fullmatch(name):
+            if is_number(cell) and not OTHER.fullmatch(name):
+                check_order(table, column, name)
+            is_action = False
+        elif DATE_OR_FILE.search(cell):
+            is_action = False
+        else:
+            is_leading = not chosen and column < min(2, table.width - 1)
+            is_action = not (is_leading and is_index_or_time(table, column, times, notes))
+        if is_action:
+            chosen.append(column)
+        else:
+            notes.append(f"column {name or column} is not taken as an action; {CHOOSE}")
+    if not chosen:
+        raise UserError(f"{table.path} has only index and time columns; {CHOOSE}")
+    return chosen
+
+
+def check_order(table: Table, column: int, name: str) -> None:
+    """Rows are matched to frames by position, so none may be missing or out of order."""
+    steps = np.diff(table.numbers([column])[:, 0])
+    wrong = steps < 0
+    if len(steps) and INDEX.fullmatch(name) and np.median(steps) == 1:
+        wrong = steps != 1
+    if wrong.any():
+        cause = f"by column {name or column}, a row is missing, repeated or out of order; if not, {CHOOSE}"
+        raise table.error(int(wrong.argmax()) + 1, cause)
+
+
+def is_index_or_time(table: Table, column: int, times: np.ndarray | None, notes: list[str]) -> bool:
+    """Judges a column by its values, where its name says nothing."""
+    values = table.numbers([column])[:, 0]
+    steps = np.diff(values)
+    if len(values) < 4 or not (steps > 0).all():
+        return False
+    step = np.median(steps)
+    is_index = step == 1 and values[0] in (0, 1) and (steps % 1 == 0).all()
+    is_time = values[0] > 1e9  # Unix time
+    is_even = (abs(steps - step) < step / 2).all()
+    if times is not None and len(times) >= len(values):
+        elapsed = times[: len(values)] - times[0]
+        tolerance = np.median(np.diff(times)) / 2 + 0.01 * elapsed
+        is_time |= any((abs((values - values[0]) / unit - elapsed) < tolerance).all() for unit in (1, 1e3, 1e6, 1e9))
+    if is_index:
+        check_order(table, column, "")
+    if is_index or is_time:
+        if table.names and not table.names[column].isdecimal():
+            raise UserError(f"{table.path}: column {table.names[column]} may be an index or a time; {CHOOSE}")
+        return True
+    if is_even and times is None:
+        raise UserError(f"{table.path}: column {column} rises steadily and may be a time; {CHOOSE}")
+    if is_even:
+        notes.append(f"column {column} rises steadily, but not as the video's time: it is taken as an action; {CHOOSE}")
+    return False
