@@ -4,7 +4,8 @@
     python make_figures.py --compare runs/lapo/cheetah-run/quick/seed1 runs/masklam/cheetah-run/quick/seed1
 
 Runs of your own scripts and settings become rows and lines beside the paper's. What the paper's runs have not stands in
-brackets or titles. Runs on different data are never averaged; those with --quick are in figures/quick/index.md.
+brackets or titles. Runs with different settings, defaults, data or masks are never averaged; those with --quick are in
+figures/quick/index.md.
 """
 
 from __future__ import annotations
@@ -13,11 +14,12 @@ import json
 import re
 import textwrap
 import warnings
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import numpy as np
 import pandas as pd
@@ -48,6 +50,18 @@ mean action's); untrained: before training. Score: return, on Meta-World success
 Background and agent share: how far (squared) a latent action moves when only that is exchanged; 1: as far as with both.
 """
 SWEEPS = ["latent-dim", "occlusion", "mask-dilation"]
+DISTILLED = "mask-source=distilled SAM"  # mask names have no spaces, so no flag gives this setting
+LATEX_ESCAPES = {
+    **{character: "\\" + character for character in "&%$#_{}"},
+    **{character: "{" + character + "}" for character in "[]*"},  # the \\ of the previous row would consume them
+    "\\": r"\textbackslash{}",
+    "~": r"\textasciitilde{}",
+    "^": r"\textasciicircum{}",
+    "<": r"\textless{}",
+    ">": r"\textgreater{}",
+    "|": r"\textbar{}",
+    "±": r"$\pm$",
+}
 
 
 @dataclass
@@ -62,6 +76,10 @@ class Args:
     """folder of the data sets; None: where each run had them"""
     compare: list[Path] = field(default_factory=list)
     """only print a short table of these runs"""
+    quick: bool = False
+    """only the runs that were made with --quick"""
+    seeds: int = SEEDS
+    """table cells with fewer seeds say how many they have"""
 
 
 def settings_of(command: str) -> tuple[str, frozenset[str]]:
@@ -71,8 +89,22 @@ def settings_of(command: str) -> tuple[str, frozenset[str]]:
 
 
 NAMES = {settings_of(command): name for name, command in (ABLATIONS | METHODS).items()}
+NAMES["masklam", frozenset({DISTILLED})] = "MaskLAM@SAM-distilled"
 ORDER = [*METHODS, *ABLATIONS]
 KNOWN = {one.partition("=")[0] for _, settings in NAMES for one in settings} | set(SWEEPS)  # others are notes
+
+
+def split_difference(difference: str, names: Iterable[str]) -> list[str]:
+    """Splits quick_mask-source=my_masks_augment into its settings. names: the script's arguments."""
+    flags = "|".join(re.escape(name.replace("_", "-")) for name in names)
+    return re.split(f"_(?=no-|input-|latent-tanh|[^_]+=|(?:{flags})(?:_|$))", difference)
+
+
+def defaults_of(saved: dict[str, Any], difference: list[str]) -> dict[str, Any]:
+    """The settings of an args.json that the run's name leaves out, by flag: its script's defaults, and paths."""
+    named = {setting.partition("=")[0] for setting in difference} | {"env", "seed", "distractors"}
+    flags = {name.replace("_", "-"): value for name, value in saved.items() if not name.startswith("data.")}
+    return {flag: value for flag, value in flags.items() if named.isdisjoint({flag, f"no-{flag}"})}
 
 
 def read_run(folder: Path) -> dict[str, Any]:
@@ -81,7 +113,7 @@ def read_run(folder: Path) -> dict[str, Any]:
     if not path.exists() or "trained" not in (result := json.loads(path.read_text())):
         raise UserError(f"{folder} has no finished latent action model; run its command again")
     args = result["args"]
-    difference = re.split("_(?=no-|input-|latent-tanh|[^_]+=)", result["difference"])  # values may have one
+    difference = split_difference(result["difference"], args)
     settings = {args["variant"], *difference} - {"", "default", "quick", "no-distractors"}
     if "input-mask" in settings:  # which implies these
         settings -= {"no-loss-mask", "no-mask-channel"}
@@ -92,10 +124,20 @@ def read_run(folder: Path) -> dict[str, Any]:
     policies = {int(name.removeprefix("policy-")): value for name, value in result.items() if "policy-" in name}
     usual = 5000 if args["quick"] else 128_000
     labels = usual if usual in policies else max(policies, default=usual)
-    data = {name: own[name] for name in sorted(own) if name.startswith("data.") and "masks" not in name}
+    masks = {name: value for name, value in own.items() if name.startswith("data.") and name.endswith(" masks")}
+    data = {name: value for name, value in own.items() if name.startswith("data.") and name not in masks}
     notes = ["--quick"] if args["quick"] else []
     notes += [f"{own['data.backgrounds']} backgrounds"] if own.get("data.backgrounds", "davis") != "davis" else []
     notes += [f"labels={labels}"] if labels != usual else []
+    notes += [f"converted from {result['converted_from']}"] if "converted_from" in result else []
+    notes += sorted(settings - known)
+    mask_source = args.get("mask_source", "gt")
+    distilled = any(recipe.get("distilled") for recipe in masks.values())
+    if distilled:
+        known = frozenset(setting for setting in known if not setting.startswith("mask-source=")) | {DISTILLED}
+        notes += [f"mask-source={mask_source}"] if mask_source not in ("gt", "sam") else []
+    elif result["script"] == "masklam" and mask_source != "gt":  # not MaskLAM@GT, even as an edited default
+        known |= {f"mask-source={mask_source}"}
     return {
         "folder": folder,
         "script": result["script"],
@@ -105,8 +147,12 @@ def read_run(folder: Path) -> dict[str, Any]:
         "seed": args["seed"],
         "quick": args["quick"],
         "settings": known,
-        "notes": [*notes, *sorted(settings - known)],
-        "data": json.dumps(data),
+        "notes": notes,
+        "defaults": defaults_of(own, difference),
+        "data": json.dumps(data, sort_keys=True),
+        "masks": json.dumps(masks, sort_keys=True),
+        "mask_source": mask_source,
+        "distilled": distilled,
         "policies": [{"labels": labels, **policy} for labels, policy in policies.items()],
         "curve": [line | {"samples": line["step"] * args["batch_size"]} for line in metrics if "nmse" in line],
         **{name: args.get(name.replace("-", "_")) for name in SWEEPS},
@@ -117,8 +163,41 @@ def read_run(folder: Path) -> dict[str, Any]:
     }
 
 
+def note_defaults(runs: pd.DataFrame) -> None:
+    """Notes the defaults that differ between runs which could share a row, a suite's mean or a sweep.
+
+    A setting that a run lacks was added to the script later, and counts as its default.
+    """
+    scope = runs.suite.where(runs.suite.isin(SUITES), runs.env)
+    varied = {"labels", *SWEEPS}  # plots drop these notes from their labels
+    label = runs.notes.map(lambda notes: str([note for note in notes if note.partition("=")[0] not in varied]))
+    for _, group in runs.groupby([runs.script, scope, label]):
+        for flag in sorted(set().union(*group.defaults)):
+            values = [(run.notes, run.defaults[flag]) for run in group.itertuples() if flag in run.defaults]
+            if any(value != values[0][1] for _, value in values):
+                for notes, value in values:
+                    notes.append(f"{flag}={value}")
+
+
+def note_versions(runs: pd.DataFrame, column: str, name: str, by: list[str]) -> None:
+    """Numbers the values of a column within each group; all but the most common get a note, such as `masks 2`."""
+    for _, group in runs.groupby(by):
+        for number, value in enumerate(group[column].value_counts().index[1:], start=2):
+            for notes in group.notes[group[column] == value]:
+                notes.append(f"{name} {number}")
+
+
+def with_distinct_notes(runs: pd.DataFrame) -> pd.DataFrame:
+    """Adds notes so that runs with different defaults, masks or data never have the same label."""
+    runs = runs.assign(notes=runs.notes.map(list))
+    note_defaults(runs)
+    note_versions(runs, "masks", "masks", by=["env", "quick", "render", "data", "mask_source", "distilled"])
+    note_versions(runs, "data", "data set", by=["env", "quick"])
+    return runs
+
+
 def read_runs(folder: Path) -> pd.DataFrame:
-    """All runs with a latent action model. Those on other data than most runs of their task get a note."""
+    """All runs with a latent action model, with notes on what sets them apart."""
     rows = []
     for path in sorted(folder.glob("*/*/*/seed*/result.json")):
         try:
@@ -127,12 +206,7 @@ def read_runs(folder: Path) -> pd.DataFrame:
             print(f"left out: {error}")
     if not rows:
         raise UserError(f"{folder} has no finished runs; begin with: python reproduce.py main-table --env cheetah-run")
-    runs = pd.DataFrame(rows).astype(dict.fromkeys(METRICS, float))
-    for _, of_task in runs.groupby(["env", "quick"]):
-        for number, data in enumerate(of_task.data.value_counts().index[1:], start=2):
-            for notes in of_task.notes[of_task.data == data]:
-                notes.append(f"data set {number}")
-    return runs
+    return with_distinct_notes(pd.DataFrame(rows).astype(dict.fromkeys(METRICS, float)))
 
 
 def with_labels(runs: pd.DataFrame, varied: str = "") -> pd.DataFrame:
@@ -205,21 +279,41 @@ def paper_numbers(metric: str, tasks: pd.DataFrame) -> pd.DataFrame:
     return rows.merge(tasks[["render", "suite", "env"]].drop_duplicates())
 
 
-def as_text(row: pd.Series) -> str:
+def as_text(row: pd.Series, seeds: int = SEEDS) -> str:
     """0.117 ± 0.001; with the number of seeds or tasks if they are fewer than the paper's."""
-    notes = [f"{row['count']} seed{'s' * (row['count'] > 1)}"] if row["count"] < SEEDS else []
+    notes = [f"{row['count']} seed{'s' * (row['count'] > 1)}"] if row["count"] < seeds else []
     if row.env.endswith(" mean") and row.tasks < len(SUITES[row.suite]):
         notes.append(f"{row.tasks}/{len(SUITES[row.suite])} tasks")
     deviation = "" if np.isnan(row["std"]) else f" ± {row['std']:.3f}"
     return f"{row['mean']:.3f}{deviation}" + (f" ({', '.join(notes)})" if notes else "")
 
 
+def escape_markdown(text: str) -> str:
+    """Text that Markdown shows literally, also in a table. An underscore inside a word needs no escape."""
+    return re.sub(r"[\\`*\[\]<>|&$~]|(?<![^\W_])_|_(?![^\W_])", r"\\\g<0>", text)
+
+
+def escape_latex(text: str) -> str:
+    """Text that LaTeX shows literally. pandas leaves out captions, and < > |, which print as other characters."""
+    return text.translate(str.maketrans(LATEX_ESCAPES)).replace("--", "-{}-")
+
+
+def escape_table(table: pd.DataFrame, escape: Callable[[str], str]) -> pd.DataFrame:
+    """Escapes the text in cells, row names and column names."""
+
+    def escape_text(value: Any) -> Any:
+        return escape(value) if isinstance(value, str) else value
+
+    return table.map(escape_text).rename(index=escape_text, columns=escape_text)
+
+
 class Page:
     """A folder with index.md; its tables are there as LaTeX too, and its figures as PNG."""
 
-    def __init__(self, folder: Path, about: str) -> None:
-        """about: the end of each title."""
+    def __init__(self, folder: Path, about: str, seeds: int = SEEDS) -> None:
+        """about: the end of each title. seeds: cells with fewer say so."""
         self.folder, self.about, self.sections = folder, about, list[str]()
+        self.seeds = seeds
 
     def write(self, name: str, text: str) -> None:
         with atomic_path(self.folder / name) as path:
@@ -227,15 +321,19 @@ class Page:
 
     def table(self, name: str, title: str, stats: pd.DataFrame, columns: str = "env") -> None:
         """Adds a table with a row for each method."""
-        rows = stats.assign(text=stats.apply(as_text, axis=1)).pivot(index="method", columns=columns, values="text")
+        cells = stats.apply(as_text, axis=1, seeds=self.seeds)
+        rows = stats.assign(text=cells).pivot(index="method", columns=columns, values="text")
         rows = rows.loc[in_order(rows.index)].fillna("-").rename_axis(index=None, columns=None)
-        latex = rows.to_latex(escape=True, caption=title + self.about, column_format="l" + "c" * len(rows.columns))
-        self.write(f"{name}.tex", latex.replace("±", r"$\pm$"))
-        self.sections.append(f"## {title}{self.about}\n\n{rows.to_markdown()}\n")
+        title += self.about
+        latex = escape_table(rows, escape_latex).to_latex(
+            escape=False, caption=escape_latex(title), column_format="l" + "c" * len(rows.columns)
+        )
+        self.write(f"{name}.tex", latex)
+        self.sections.append(f"## {escape_markdown(title)}\n\n{escape_table(rows, escape_markdown).to_markdown()}\n")
 
     def picture(self, name: str) -> Path:
         """Adds a picture, which the caller draws at the path that it gets."""
-        self.sections.append(f"![{name}]({name}.png)\n")
+        self.sections.append(f"![{escape_markdown(name)}]({quote(name)}.png)\n")
         return self.folder / f"{name}.png"
 
 
@@ -404,17 +502,19 @@ def compare(folders: list[Path]) -> str:
     """A short table of runs."""
     columns = ["method", "env", "seed", "nmse", "nmse untrained", "background_share", "agent_share", "return"]
     columns += ["success_rate", "normalised_paper", "open_loop", "open_loop_previous_action"]
-    runs, about = without_shared(pd.DataFrame([read_run(folder) for folder in folders]))
+    runs, about = without_shared(with_distinct_notes(pd.DataFrame([read_run(folder) for folder in folders])))
     runs = with_labels(runs).reindex(columns=columns).dropna(axis="columns", how="all").rename(columns=METRICS)
-    runs = runs.astype(object).where(runs.notna(), None)
-    return f"Runs{about}:\n\n{runs.to_markdown(index=False, floatfmt='.3f', missingval='-')}"
+    runs = escape_table(runs, escape_markdown).astype(object).where(runs.notna(), None)
+    return f"Runs{escape_markdown(about)}:\n\n{runs.to_markdown(index=False, floatfmt='.3f', missingval='-')}"
 
 
 def make_page(page: Page, runs: pd.DataFrame, args: Args) -> None:
     """All tables and figures of runs at one scale."""
     score_tables(page, with_settings(runs, "mask-source"))
-    for _, run in runs[runs.notes.astype(str).str.contains("data set")].drop_duplicates(["env", "data"]).iterrows():
-        page.sections.append(f"{run.env}, {run.notes[-1]}: as in {run.folder}/args.json\n")
+    for run in runs.drop_duplicates(["env", "render", "data", "masks"]).itertuples():
+        if versions := [note for note in run.notes if re.fullmatch(r"(data set|masks) \d+", note)]:
+            line = f"{run.env}, {run.render}, {', '.join(versions)}: as in {run.folder}/args.json\n"
+            page.sections.append(escape_markdown(line))
     runs = runs[runs.render == "distractors"]
     methods, none = with_settings(runs, "mask-source"), runs[:0]
     for metric in ("normalised_paper", "normalised_data"):
@@ -437,11 +537,18 @@ def main(args: Args) -> None:
     if args.compare:
         print(compare(args.compare))
         return
-    for quick, runs in read_runs(args.runs_dir).groupby("quick"):
+    selected = read_runs(args.runs_dir)
+    if args.quick:
+        selected = selected[selected.quick]
+        if selected.empty:
+            raise UserError(f"{args.runs_dir} has no finished runs that were made with --quick")
+    for quick, runs in selected.groupby("quick"):
         runs, about = without_shared(runs)
-        page = Page(args.out / "quick" if quick else args.out, about)
-        make_page(page, with_labels(runs), args)
-        page.write("index.md", "\n".join([f"# Runs in {args.runs_dir}{about}\n", LEGEND, *page.sections]))
+        page = Page(args.out / "quick" if quick else args.out, about, args.seeds)
+        with pictures.plt.rc_context({"text.parse_math": False}):  # a $ in a name starts no formula
+            make_page(page, with_labels(runs), args)
+        title = escape_markdown(f"Runs in {args.runs_dir}{about}")
+        page.write("index.md", "\n".join([f"# {title}\n", LEGEND, *page.sections]))
         print(page.folder / "index.md")
 
 

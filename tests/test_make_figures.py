@@ -2,6 +2,7 @@
 
 import json
 from pathlib import Path
+from typing import Any
 
 import pytest
 import torch
@@ -133,6 +134,84 @@ def test_compare(tmp_path, capsys):
     assert found[2][:7] == ["MaskLAM@SAM", "cheetah-run", "2", "0.200", "0.900", "0.500", "-"]
     with pytest.raises(UserError, match="no finished latent action model"):
         make_figures.main(Args(compare=[tmp_path]))
+
+
+def write_seed(folder: Path, variant: str, seed: int, saved: dict[str, Any], script: str = "masklam") -> Path:
+    """A run on push with an NMSE of seed / 10 and no learning curve. saved: its args.json."""
+    run = write_run(folder, script, "push", variant, seed, seed / 10, mask_source=saved.get("mask_source", "gt"))
+    write_json(run / "args.json", saved | {"seed": seed})
+    (run / "metrics.jsonl").write_text("")
+    return run
+
+
+def nmse_rows(folder: Path) -> dict[str, str]:
+    make_figures.main(Args(folder, folder, env=[]))
+    rows = tables(folder / "index.md")["DMW, distractors: NMSE"]
+    return {name: row["push"] for name, row in rows.items() if not name.endswith((", paper", ", untrained"))}
+
+
+@pytest.mark.parametrize(
+    ("name", "values", "labels"),
+    [
+        ("lam_lr", [0.1, 0.2], ["LAOF (lam-lr=0.1)", "LAOF (lam-lr=0.2)"]),
+        ("raft_checkpoint", [None, "a.pth"], ["LAOF (raft-checkpoint=None)", "LAOF (raft-checkpoint=a.pth)"]),
+        ("data.sam masks", [{"resolution": 1024}, {"resolution": 512}], ["LAOF", "LAOF (masks 2)"]),
+        ("data.masks", ["coarse", "fine"], ["LAOF", "LAOF (data set 2)"]),
+    ],
+)
+def test_seeds_that_differ_are_not_averaged(tmp_path, name, values, labels):
+    write_seed(tmp_path, "default", 1, {name: values[0]}, "laof")
+    write_seed(tmp_path, "default", 2, {name: values[0], "added_later": 0}, "laof")
+    write_seed(tmp_path, "default", 3, {name: values[1]}, "laof")
+    assert nmse_rows(tmp_path) == dict(zip(labels, ["0.150 ± 0.071 (2 seeds)", "0.300 (1 seed)"]))
+
+
+def test_a_sweep_does_not_mix_defaults(tmp_path):
+    write_seed(tmp_path, "default", 1, {"latent_dim": 128, "lam_lr": 0.1})
+    write_seed(tmp_path, "latent-dim=32", 2, {"latent_dim": 32, "lam_lr": 0.1})
+    write_seed(tmp_path, "latent-dim=64", 3, {"latent_dim": 64, "lam_lr": 0.2})
+    lines = make_figures.with_labels(make_figures.read_runs(tmp_path), "latent-dim").method
+    assert list(lines) == [f"MaskLAM@GT (lam-lr={rate})" for rate in (0.1, 0.1, 0.2)]
+
+
+def test_distilled_masks_are_not_the_papers_sam(tmp_path):
+    cases = {
+        "MaskLAM@SAM": ("masklam", "sam", False),
+        "MaskLAM@SAM-distilled": ("masklam", "sam", True),
+        "MaskLAM@SAM-distilled (mask-source=my_masks)": ("masklam", "my_masks", True),
+        "MaskLAM@SAM-distilled (mask-source=sam+object)": ("masklam", "sam+object", True),
+        "laof mask-source=distilled SAM": ("laof", "sam", True),
+    }
+    for seed, (label, (script, source, distilled)) in enumerate(cases.items(), start=1):
+        saved = {"mask_source": source, f"data.{source.partition('+')[0]} masks": {"distilled": distilled}}
+        run = write_seed(tmp_path, f"mask-source={source}", seed, saved, script)
+        assert f"| {label.partition(' (')[0]} " in make_figures.compare([run])
+    assert nmse_rows(tmp_path) == {label: f"0.{seed}00 (1 seed)" for seed, label in enumerate(cases, start=1)}
+
+
+def test_names_are_escaped(tmp_path):
+    name = "a|b <i> 5% &amp; _c_ $^$"
+    run = write_run(tmp_path, name, name, name, 1, 0.5)
+    make_figures.main(Args(tmp_path, tmp_path, env=[]))
+    markdown = r"a\|b \<i\> 5% \&amp; \_c\_ \$^\$"
+    for text in ((tmp_path / "index.md").read_text(), make_figures.compare([run])):
+        assert f"| {markdown} " in text
+        assert f"({markdown})" in text
+        assert "<i>" not in text
+    escaped = r"a\textbar{}b \textless{}i\textgreater{} 5\% \&amp; \_c\_ \$\textasciicircum{}\$"
+    # The caption, the column, and the rows before and after training.
+    assert (tmp_path / "nmse-other data-distractors.tex").read_text().count(escaped) == 4
+
+
+def test_quick_and_seeds_flags(tmp_path):
+    args = Args(tmp_path, tmp_path, env=[], quick=True, seeds=1)
+    write_seed(tmp_path, "default", 1, {})
+    with pytest.raises(UserError, match="made with --quick"):
+        make_figures.main(args)
+    write_seed(tmp_path, "quick", 2, {})
+    make_figures.main(args)
+    assert not (tmp_path / "index.md").exists()
+    assert tables(tmp_path / "quick/index.md")["DMW, distractors: NMSE (--quick)"]["MaskLAM@GT"] == {"push": "0.200"}
 
 
 def test_eigen_cam_looks_where_the_features_are():
