@@ -29,7 +29,7 @@ import tyro
 from torch import Tensor, nn
 
 from common import evaluation, pictures
-from common.cli import UserError, atomic_path
+from common.cli import UserError, atomic_path, read_json
 from common.data import Dataset, open_split, ordered
 from common.run import get_device, read_metrics
 from export_latents import load_run
@@ -110,7 +110,7 @@ def defaults_of(saved: dict[str, Any], difference: list[str]) -> dict[str, Any]:
 def read_run(folder: Path) -> dict[str, Any]:
     """A run as a row of a table. UserError if it has no latent action model yet."""
     path = folder / "result.json"
-    if not path.exists() or "trained" not in (result := json.loads(path.read_text())):
+    if not path.exists() or "trained" not in (result := read_json(path)):
         raise UserError(f"{folder} has no finished latent action model; run its command again")
     args = result["args"]
     difference = split_difference(result["difference"], args)
@@ -120,7 +120,7 @@ def read_run(folder: Path) -> dict[str, Any]:
     known = frozenset(setting for setting in settings if setting.partition("=")[0] in KNOWN)
     if settings - known:  # with flags of its own it is a row of the tables, not a point of a sweep
         known = frozenset(setting for setting in known if setting.partition("=")[0] not in SWEEPS)
-    own, metrics = json.loads((folder / "args.json").read_text()), read_metrics(folder)
+    own, metrics = read_json(folder / "args.json"), read_metrics(folder)
     policies = {int(name.removeprefix("policy-")): value for name, value in result.items() if "policy-" in name}
     usual = 5000 if args["quick"] else 128_000
     labels = usual if usual in policies else max(policies, default=usual)
@@ -133,6 +133,10 @@ def read_run(folder: Path) -> dict[str, Any]:
     notes += sorted(settings - known)
     mask_source = args.get("mask_source", "gt")
     distilled = any(recipe.get("distilled") for recipe in masks.values())
+    if mask_source == ("sam-distilled" if distilled else "sam-tracked"):  # reproduce.py's names for the two kinds
+        known -= {f"mask-source={mask_source}"}
+        known |= {"mask-source=sam"}
+        mask_source = "sam"
     if distilled:
         known = frozenset(setting for setting in known if not setting.startswith("mask-source=")) | {DISTILLED}
         notes += [f"mask-source={mask_source}"] if mask_source not in ("gt", "sam") else []

@@ -174,10 +174,11 @@ def test_a_sweep_does_not_mix_defaults(tmp_path):
     assert list(lines) == [f"MaskLAM@GT (lam-lr={rate})" for rate in (0.1, 0.1, 0.2)]
 
 
-def test_distilled_masks_are_not_the_papers_sam(tmp_path):
+@pytest.mark.parametrize("names", [("sam", "sam"), ("sam-tracked", "sam-distilled")])
+def test_distilled_masks_are_not_the_papers_sam(tmp_path, names):
     cases = {
-        "MaskLAM@SAM": ("masklam", "sam", False),
-        "MaskLAM@SAM-distilled": ("masklam", "sam", True),
+        "MaskLAM@SAM": ("masklam", names[0], False),
+        "MaskLAM@SAM-distilled": ("masklam", names[1], True),
         "MaskLAM@SAM-distilled (mask-source=my_masks)": ("masklam", "my_masks", True),
         "MaskLAM@SAM-distilled (mask-source=sam+object)": ("masklam", "sam+object", True),
         "laof mask-source=distilled SAM": ("laof", "sam", True),
