@@ -28,7 +28,7 @@ import pandas as pd
 import tyro
 from tqdm import tqdm
 
-from common.cli import UserError, atomic_path, write_arrays, write_json
+from common.cli import UserError, atomic_path, read_json, write_arrays, write_json
 
 ROOT = Path(__file__).parents[1]
 SPLITS = ("train", "test")
@@ -72,11 +72,6 @@ def listing_failure(failures: list[str]) -> Iterator[None]:
         yield
     except UserError as error:
         failures.append(str(error))
-
-
-def read_json(path: Path) -> Json:
-    with reading(path):
-        return dict(json.loads(path.read_text()))
 
 
 def copy_file(source: Path, target: Path) -> None:
@@ -262,6 +257,8 @@ def convert_dataset(source: Path, data_dir: Path, failures: list[str]) -> None:
     print(f"{target}: {len(shards)} shards, converted from {source}")
     if meta.get("backgrounds") == "folder":
         print(f"{target}: the folder of its background clips was not recorded; train with --clips-dir DIR")
+    if meta.get("expert") == "authors" and len(meta["renders"]) == 2 and "sam" in derived.values():
+        print(f"{target}: the old importer used the authors' SAM masks of the clean frames for both renders")
     for name in sorted(set(derived.values())):
         if name in CACHES:
             print(f"{source}: skipped the cache *.{name}.h5, which training no longer uses")
@@ -320,14 +317,15 @@ def trained_stages(old: Json) -> Json:
     return {stage: cost for stage, cost in old["stages"].items() if "updates" in cost}
 
 
-def translate_metrics(path: Path, old: Json) -> str:
+def translate_metrics(source: Path, old: Json) -> str:
     """metrics.jsonl with today's names. The old lines have no time; the final evaluation is in result.json."""
+    from common.run import read_metrics
+
     lines = []
-    with reading(path):
-        for line in map(json.loads, path.read_text().splitlines()):
-            if line["stage"] != "eval":
-                values = {name.rpartition("/")[2]: value for name, value in line.items()}
-                lines.append(json.dumps(values | {"stage": stage_name(line["stage"], old), "time": None}) + "\n")
+    for line in read_metrics(source):
+        if line["stage"] != "eval":
+            values = {name.rpartition("/")[2]: value for name, value in line.items()}
+            lines.append(json.dumps(values | {"stage": stage_name(line["stage"], old), "time": None}) + "\n")
     return "".join(lines)
 
 
@@ -451,7 +449,7 @@ def convert_run(source: Path, args: Legacy) -> None:
         }
         # With the commit in its name, the folder is neither the source nor that of a new run.
         target = args.runs_dir / old["script"] / old["env"] / f"{old['variant']}_{commit}" / f"seed{old['seed']}"
-    metrics = translate_metrics(source / "metrics.jsonl", old)
+    metrics = translate_metrics(source, old)
 
     original = target / "original_result.json"
     if not original.exists() and any(target.glob("[!.]*")):
