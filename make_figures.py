@@ -154,7 +154,7 @@ def read_run(folder: Path) -> dict[str, Any]:
         "notes": notes,
         "defaults": defaults_of(own, difference),
         "data": json.dumps(data, sort_keys=True),
-        "masks": json.dumps(masks, sort_keys=True),
+        "masks": json.dumps([masks[name] for name in sorted(masks)], sort_keys=True),
         "mask_source": mask_source,
         "distilled": distilled,
         "policies": [{"labels": labels, **policy} for labels, policy in policies.items()],
@@ -447,6 +447,8 @@ def models(runs: pd.DataFrame, data_dir: Path | None) -> Iterator[tuple[str, Any
 
 def umap_plots(page: Page, env: str, runs: pd.DataFrame, data_dir: Path | None) -> None:
     """Held-out latent actions in two dimensions: a row for each run, a column and colours for each true action."""
+    if runs.nmse.isna().all():
+        return
     import umap  # only here: it takes seconds
 
     runs, places, device = runs[runs.nmse.notna()], {}, get_device("auto")  # without actions there are no colours
@@ -489,7 +491,7 @@ def strips(page: Page, name: str, runs: pd.DataFrame, data_dir: Path | None) -> 
     looks: dict[str, Tensor] = {}
     for method, module, args, model, test_set in models(runs, data_dir):
         if hasattr(module, "ForwardModel") and isinstance(model.idm, nn.Sequential):  # LAPO, MaskLAM and copies
-            batch = next(ordered(test_set, module.FIELDS, test_set.transitions[20:30], torch.device("cpu")))
+            batch = next(ordered(test_set, module.FIELDS, test_set.transitions[:30][-10:], torch.device("cpu")))
             now, following, prediction, *_ = module.world_model(model, batch, args).values()
             if not any(torch.equal(following, above) for above in predicted.values()):  # occluded ones differ
                 predicted[f"o(t+1)\n{method}" if predicted else "o(t+1)"] = following
