@@ -7,14 +7,18 @@ import subprocess
 import sys
 import tarfile
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import numpy as np
 import pytest
+import tyro
 from PIL import Image
 
 ROOT = Path(__file__).parents[1]
 SIZE = 16
+RELEASE = "b38537d"
+DATASET = f"--quick --image-size {SIZE} --episode-length 6 --train-transitions 18 --test-transitions 12 --workers 1"
 TINY = (
     "--quick --device cpu --no-compile --lam-updates 3 --policy-updates 2 --decoder-updates 2 --batch-size 4 "
     "--latent-dim 4 --num-labels 12 --eval-episodes 1 --eval-steps 6 --log-every 1 --clips-dir clips"
@@ -27,6 +31,9 @@ METHODS = {
     "lapo_slots": "--slot-updates 2 --slot-dim 8 --renderer-dim 8 --lam-dim 8 --offset 2 --dino-model test_vit "
     "--dino-image-size 32",
 }
+RELEASE_DATASET = f"{DATASET} --backgrounds synthetic"
+RELEASE_MASKS = "--import mine --name mine"
+RELEASE_RUN = f"{TINY} --mask-source mine --stages lam --probe-size 10 --checkpoint-minutes 0"
 
 
 def export(commit: str, folder: Path) -> Path:
@@ -47,6 +54,12 @@ def write(commit: str, folder: Path) -> Path:
     return folder
 
 
+def run_main(module: ModuleType, flags: str) -> None:
+    """Runs a script of the release, or of today, in this process."""
+    default = module.defaults("cheetah-run", True) if hasattr(module, "defaults") else module.Args()
+    module.main(tyro.cli(module.Args, default=default, args=flags.split()))
+
+
 # The rest runs inside the old checkout: `common` and the scripts are that commit's.
 
 
@@ -64,6 +77,15 @@ def save(path: str, array: np.ndarray) -> None:
         Image.fromarray(array).save(path)
     else:
         np.save(path, array)
+
+
+def save_masks(folder: str) -> None:
+    """Random masks for each episode of the simulated dataset."""
+    rng = np.random.default_rng(0)
+    for split, episodes in (("train", 3), ("test", 2)):
+        for episode in range(episodes):
+            for render in ("clean", "distractor"):
+                save(f"{folder}/{split}/{render}/{episode:05d}.npy", rng.random((7, SIZE, SIZE)) < 0.3)
 
 
 def skip_drawing() -> None:
@@ -88,14 +110,8 @@ def write_legacy(commit: str) -> None:
     rng = np.random.default_rng(0)
     for clip, frame in np.ndindex(10, 5):
         save(f"clips/{clip}/{frame}.png", rng.integers(256, size=(SIZE, SIZE, 3), dtype=np.uint8))
-    command(
-        f"make_dataset --quick --backgrounds clips --image-size {SIZE} --episode-length 6 --train-transitions 18 "
-        "--test-transitions 12 --episodes-per-shard 2 --workers 1"
-    )
-    for split, episodes in (("train", 3), ("test", 2)):
-        for episode in range(episodes):
-            for render in ("clean", "distractor"):
-                save(f"mine/cheetah-run/{split}/{render}/{episode:05d}.npy", rng.random((7, SIZE, SIZE)) < 0.3)
+    command(f"make_dataset {DATASET} --backgrounds clips --episodes-per-shard 2")
+    save_masks("mine/cheetah-run")
     command("make_masks --import mine --name mine")
     for script, flags in METHODS.items():
         command(f"{script} {TINY} {flags}")
@@ -109,6 +125,26 @@ def write_legacy(commit: str) -> None:
         command(f"lapo {TINY} --env plain --stages lam")
 
 
+def write_release() -> None:
+    """A simulated dataset with masks, a finished run, and the same run ended right after its first checkpoint."""
+    run_main(importlib.import_module("make_dataset"), RELEASE_DATASET)
+    save_masks("mine")
+    run_main(importlib.import_module("make_masks"), RELEASE_MASKS)
+    masklam = importlib.import_module("masklam")
+    run_main(masklam, f"{RELEASE_RUN} --variant finished")
+    save_checkpoint = masklam.Run.save
+
+    def save_and_exit(*args: Any) -> None:
+        save_checkpoint(*args)
+        sys.exit()
+
+    masklam.Run.save = save_and_exit
+    run_main(masklam, f"{RELEASE_RUN} --variant unfinished")
+
+
 if __name__ == "__main__":
     skip_drawing()
-    write_legacy(sys.argv[1])
+    if sys.argv[1] == RELEASE:
+        write_release()
+    else:
+        write_legacy(sys.argv[1])
