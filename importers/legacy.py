@@ -270,6 +270,11 @@ def convert_dataset(source: Path, data_dir: Path, failures: list[str]) -> None:
 # --- runs ---
 
 
+def commit_of(old: Json) -> str:
+    """The version that wrote a result."""
+    return "9e298c7" if "decoders" in old else "89433e0"
+
+
 def translate_args(old: Json) -> Json:
     """The arguments in an old result, under today's names and in today's units."""
     values = {RENAMED_ARGS.get(name, name): value for name, value in old["args"].items() if name not in RUNTIME_ARGS}
@@ -279,6 +284,8 @@ def translate_args(old: Json) -> Json:
     values.pop("lam_from", None)  # such a run has its own copy of the weights
     if old["script"] in ("laom_labels", "lapo_slots"):
         values["lam_labels"] = old["lam_from"]["num_labels"] if "lam_from" in old else max(values["num_labels"])
+    if values.get("input_mask") and commit_of(old) == "89433e0":  # not today's ablation, which masks the target too
+        values["input_only_mask"] = values.pop("input_mask")
     if seconds := values.pop("max_offset_seconds", None):
         values["max_offset"] = max(1, round(seconds * train["plan"]["fps"]))
     if "lam_warmup_epochs" in values:
@@ -376,10 +383,14 @@ def convert_weights(source: Path, target: Path, old: Json, values: Json) -> Json
     script = old["script"]
     if script not in SCRIPTS:
         raise UserError(f"{source}: {script}.py is not one of the five methods")
-    if script == "lapo_slots" and "decoders" not in old:
+    if script == "lapo_slots" and commit_of(old) == "89433e0":
         raise UserError(f"{source}: its slots were tracked through whole episodes, today's come from single frames")
     module = importlib.import_module(script)
     values = {name: value for name, value in values.items() if name not in REMOVED_DEFAULTS}
+    if values.pop("input_only_mask", False):
+        if values["mask_channel"]:
+            raise UserError(f"{source}: --input-mask no longer combines with the mask channel")
+        values["input_mask"] = True
     if unknown := values.keys() - vars(module.Args()).keys():
         raise UserError(f"{source}: made by an edited {script}.py, with the arguments {', '.join(sorted(unknown))}")
     stages = {name: read_stage(source / f"{name}.pt", cost["seconds"]) for name, cost in trained_stages(old).items()}
@@ -435,7 +446,7 @@ def convert_run(source: Path, args: Legacy) -> None:
     if not (source / "result.json").exists():
         raise UserError(f"{source}: is unfinished; finish it with the version that began it")
     old = read_json(source / "result.json")
-    commit = "9e298c7" if "decoders" in old else "89433e0"
+    commit = commit_of(old)
     with reading(source / "result.json"):
         values, difference = with_defaults(old, translate_args(old))
         values |= {"data_dir": args.data_dir, "runs_dir": args.runs_dir}

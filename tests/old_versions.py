@@ -123,6 +123,8 @@ def write_legacy(commit: str) -> None:
         command(f"import_data videos clips --name plain --size {SIZE}")
         command(f"masklam {TINY} --env robot --num-labels 8 12 --max-offset-seconds 0.2 --probe-at 1 2")
         command(f"lapo {TINY} --env plain --stages lam")
+    else:
+        command(f"masklam {TINY} --input-mask --no-mask-channel --seed 2")
 
 
 def write_release() -> None:

@@ -1,8 +1,10 @@
 """The converter, on datasets and runs that 9e298c7 and 89433e0 write during the test."""
 
 import contextlib
+import importlib
 import json
 import shutil
+import sys
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -41,6 +43,13 @@ def result_of(run: Path) -> dict[str, Any]:
 
 def into(target: Path, source: Path) -> Legacy:
     return Legacy(source, target / "data", target / "runs")
+
+
+@pytest.fixture(autouse=True)
+def restore_scripts(monkeypatch) -> None:
+    """load_run registers a run's saved script under the name of the real one."""
+    for script in old_versions.METHODS:
+        monkeypatch.setitem(sys.modules, script, importlib.import_module(script))
 
 
 @pytest.fixture(scope="module")
@@ -128,6 +137,15 @@ def test_run_keeps_its_numbers_and_latent_actions(old, new, commit, script):
     np.testing.assert_allclose(z, np.load(source / "latents.npz")["z"], atol=tolerance)
     policy = module.Encoder(9, args.policy_scale, size, args.latent_dim)
     policy.load_state_dict(torch.load(run / "policy.pt")["model"])
+
+
+def test_first_input_mask_is_not_the_papers_ablation(new):
+    (run,) = new.glob("89433e0/runs/masklam/*/*/seed2")
+    row = make_figures.read_run(run)
+    assert row["settings"] == {"no-mask-channel"}
+    assert "input-only-mask=True" in row["notes"]
+    _, args, _, _ = export_latents.load_run(run, "cpu")
+    assert args.input_mask
 
 
 def test_runs_on_imported_data(old, new):
