@@ -74,8 +74,12 @@ class Args:
     """folder of the data sets"""
     workers: int = len(os.sched_getaffinity(0))
     """processes; they have no influence on what is written"""
+    action_noise: float = 0.0
+    """standard deviation of Gaussian noise on the expert's actions; the executed action is stored"""
 
     def __post_init__(self) -> None:
+        if not 0 <= self.action_noise < math.inf:
+            raise UserError(f"--action-noise {self.action_noise} is not a standard deviation; give 0 or more")
         if "both" in self.renders:
             object.__setattr__(self, "renders", ("clean", "distractor"))
 
@@ -130,16 +134,20 @@ def make_player(args: Args, split: str) -> tuple[gymnasium.Env, Expert]:
     return env, load_expert(args.env, args.expert, args.expert_dir)
 
 
-def play(env: gymnasium.Env, expert: Expert, seed: int) -> dict[str, np.ndarray]:
+def play(env: gymnasium.Env, expert: Expert, seed: int, action_noise: float = 0.0) -> dict[str, np.ndarray]:
     """An episode of L steps as arrays (L + 1, ...): a row is a frame and the step from it, the last one has none.
 
     And the number of the clip behind it, `background` (1,); -1 without a distractor render.
     """
     observation, info = env.reset(seed=seed)
+    noise = np.random.default_rng([seed, 0xAC7])  # apart from the environment's random numbers
     rows: list[dict[str, Any]] = []
     ended = False
     while not ended:
         action = expert(observation["state"])
+        if action_noise:  # clipped first too, or an action far beyond its limit would hide the noise
+            noisy = action.clip(-1, 1) + noise.normal(0, action_noise, action.shape)
+            action = noisy.clip(-1, 1).astype(np.float32)
         following, reward, terminated, truncated, _ = env.step(action)
         rows.append(observation | {"action": action, "reward": np.float32(reward), "success": terminated})
         observation, ended = following, terminated or truncated
@@ -162,7 +170,7 @@ def make_shard(args: Args, split: str, path: Path, wanted: int) -> None:
         key = [zlib.crc32(args.env.encode()), SPLITS.index(split), int(path.stem), len(episodes)]
         # 64 bits: with 32, one set in a hundred would have an episode twice.
         seed = int(np.random.SeedSequence(key).generate_state(1, np.uint64)[0])
-        episodes.append(play(env, expert, seed))
+        episodes.append(play(env, expert, seed, args.action_noise))
         starts.append(starts[-1] + len(episodes[-1]["action"]))
     # `pop` frees each episode's part as soon as it is copied.
     arrays = {name: np.concatenate([episode.pop(name) for episode in episodes]) for name in sorted(episodes[0])}
@@ -209,6 +217,8 @@ def main(args: Args) -> None:
 
     settings = {name: value for name, value in asdict(args).items() if name not in ("data_dir", "workers")}
     settings |= {"action_dim": get_task(args.env).action_dim, "shards": shards, "clips": clips}
+    if not args.action_noise:  # runs and tables compare meta.json, also with datasets from before this flag
+        del settings["action_noise"]
     advice = f"Repeat them to go on, take another --data-dir, or delete {folder}."
     keep_settings(folder / "meta.json", settings, advice, asdict(defaults(args.env, args.quick)))
     in_processes(make_shard, jobs, args.workers, args.env)

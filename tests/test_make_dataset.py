@@ -14,8 +14,9 @@ import tyro
 
 import make_dataset
 from common.cli import UserError
-from common.data import Dataset
+from common.data import Dataset, open_arrays
 from common.distractors import DistractorConfig, load_clips
+from common.envs import make_env
 from common.evaluation import normalised
 from common.experts import load_expert
 from common.tasks import TASKS
@@ -112,6 +113,8 @@ def test_bytes_follow_from_the_arguments(data_dir, tmp_path):
         (DCS, ("--train-transitions", 10**12, "--shard-transitions", 10**9), "GB to write, .* GB free; make room"),
         (DCS, ("--expert", "scripted"), "no scripted expert; choose --expert student or laom"),
         (DCS, ("--expert", "laom", "--expert-dir", ROOT), "has no walker-run-expert/checkpoint.pt, the laom expert"),
+        (DCS, ("--action-noise", 0.2), r"action_noise was 0\.0, is 0\.2"),
+        (DCS, ("--action-noise", -1), "is not a standard deviation"),
         (DCS, ("--camera-scale", 0.2), r"begun with other settings: camera_scale was 0\.0, is 0\.2"),
     ],
 )
@@ -143,3 +146,21 @@ def test_a_setting_that_an_older_dataset_lacks_counts_as_its_default(data_dir, t
 def test_the_former_render_flag(tmp_path):
     assert arguments(tmp_path, DCS, "--render", "clean").renders == ("clean",)
     assert arguments(tmp_path, DCS, "--render", "both").renders == ("clean", "distractor")
+
+
+def test_noisy_actions_are_stored_as_executed(tmp_path):
+    path = tmp_path / "00000.h5"
+    make_dataset.make_shard(arguments(tmp_path, DCS, "--action-noise", 0.2, "--render", "clean"), "train", path, 60)
+    shard = open_arrays(path)
+    expert = load_expert(DCS, "student")
+    intended = expert(shard["state"][:-1])
+    noise = (shard["action"][:-1] - intended)[abs(intended) < 0.6]  # where clipping is rare
+    assert noise.std() == pytest.approx(0.2, rel=0.3)
+    assert abs(shard["action"][:-1]).max() == 1
+
+    env = make_env(DCS, renders=(), max_steps=10)
+    episode, again = (make_dataset.play(env, expert, seed=1, action_noise=0.2) for _ in range(2))
+    np.testing.assert_array_equal(episode["action"], again["action"])
+    env.reset(seed=1)
+    replayed = [env.step(action)[0]["state"] for action in episode["action"][:-1]]
+    np.testing.assert_array_equal(replayed, episode["state"][1:])
