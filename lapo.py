@@ -122,6 +122,8 @@ class Args:
     """W&B project; None: WANDB_PROJECT, or latent-actions"""
     wandb_entity: str | None = None
     """W&B team or user; None: WANDB_ENTITY, or your default"""
+    capture_video: bool = False
+    """save the first evaluation episodes as policy-<labels>.mp4, also of a finished run"""
 
 
 # --- method: defaults ---
@@ -167,7 +169,7 @@ class Impala(nn.Sequential):
     """IMPALA's convolutional trunk (arXiv 1802.01561): (B, in_channels, H, W) to (B, 32 m, H/8, W/8)."""
 
     def __init__(self, in_channels: int, scale: int) -> None:
-        layers = []
+        layers: list[nn.Module] = []
         for channels in (16 * scale, 32 * scale, 32 * scale):
             layers += [nn.Conv2d(in_channels, channels, 3, padding=1), nn.MaxPool2d(3, stride=2, padding=1)]
             layers += [ResidualBlock(channels), ResidualBlock(channels)]
@@ -371,7 +373,8 @@ def main(args: Args) -> None:
     draw(test_set, FIELDS, device)  # of an untrained model: so that an error in it shows now, not after training
     probe = partial(evaluation.probe, partial(encode, model, args=args), train_set, test_set, FIELDS, device)
     run.once("untrained", partial(probe, most=10 * args.probe_size))
-    train(run, args, "lam", model, partial(lam_loss, model, args=args), of_lam, partial(probe, most=args.probe_size))
+    interim_probe = partial(probe, most=args.probe_size, control=False)
+    train(run, args, "lam", model, partial(lam_loss, model, args=args), of_lam, interim_probe)
     run.once("trained", partial(probe, most=10 * args.probe_size))
     draw(test_set, FIELDS, device)
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
@@ -394,9 +397,7 @@ def main(args: Args) -> None:
     def act(decoder: nn.Module, frames: Tensor) -> Tensor:
         return decoder(predict_latents(policy, frames))
 
-    for count in args.num_labels if action_dim else ():
-        if f"policy-{count}" in run.result:
-            continue
+    for count in run.budgets_left(args) if action_dim else ():
         t, of_budget = train_set.labelled(count, args.seed), copy.deepcopy(decoder)
         policy_output = partial(evaluation.outputs, lambda batch: predict_latents(policy, batch["frames"]))
         rows = {
@@ -405,7 +406,7 @@ def main(args: Args) -> None:
         }
         of_rows = partial(random_rows, rows, batch_size=args.batch_size, seed=args.seed, device=device)
         train(run, args, f"decoder-{count}", of_budget, partial(decoder_loss, of_budget), of_rows)
-        run.once(f"policy-{count}", partial(evaluation.rollout, partial(act, of_budget), test_set, args, device))
+        run.evaluate(count, partial(evaluation.rollout, partial(act, of_budget), test_set, args, device))
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
     run.close()
 

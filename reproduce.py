@@ -48,6 +48,8 @@ METHODS = {
 # Rows that the paper does not have; they run only if --methods names them.
 EXTRA_METHODS = {
     "MaskLAM@SAM-distilled": "masklam.py --mask-source sam-distilled",
+    "BC": "baselines.bc",
+    "IDM": "baselines.idm",
 }
 ABLATIONS = {
     "MaskLAM@GT": "masklam.py",
@@ -69,7 +71,7 @@ class Args:
     env: list[str] = field(default_factory=list)
     """tasks; none: those of the paper's experiment"""
     methods: list[str] = field(default_factory=list)
-    """rows such as LAPO MaskLAM@SAM-distilled, or your own scripts; for main-table, clean and label-budget"""
+    """rows such as LAPO MaskLAM@SAM-distilled BC IDM, or your own scripts; for main-table, clean and label-budget"""
     seeds: int = 3
     """seeds 1 to this one"""
     quick: bool = False
@@ -112,7 +114,8 @@ def experiments(methods: list[str], quick: bool) -> dict[str, tuple[list[str], l
 def python(script: str, env: str, args: Args, *words: str) -> str:
     """The command that runs a script on a task."""
     folder = [] if args.data_dir == Args.data_dir else ["--data-dir", str(args.data_dir)]
-    return shlex.join(["python", script, "--env", env, *words, *folder])
+    program = [script] if script.endswith(".py") else ["-m", script]
+    return shlex.join(["python", *program, "--env", env, *words, *folder])
 
 
 def sam_masks(folder: Path, distilled: bool) -> str:

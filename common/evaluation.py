@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterable
 from functools import partial
+from pathlib import Path
 from typing import Any
 from unittest import mock
 
@@ -13,12 +14,16 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from common.cli import UserError
 from common.data import Batch, Dataset, ordered
 from common.device import autocast
 from common.masks import unpack_masks
 from common.tasks import TASKS
 
 SEED = 0xE7A1  # of the evaluation episodes: the same for all methods and training seeds, and no data set has it
+# Least squares on n samples of d dimensions inflates the test error by about d / (n - d): a quarter at n = 5 d.
+MIN_SAMPLES_PER_DIMENSION = 5
+VIDEO_EPISODES = 4
 
 
 @torch.inference_mode()
@@ -41,7 +46,26 @@ def nmse(x: Tensor, y: Tensor, x_test: Tensor, y_test: Tensor, variance: float) 
     # Latent actions need not span their space; gelsd gives the shortest of all solutions, and the others fail.
     weights = torch.linalg.lstsq(x - mean_x, y - mean_y, driver="gelsd").solution
     error = ((x_test - mean_x) @ weights + mean_y - y_test).square().mean(0) / variance
-    return {"nmse": error.mean().item(), "nmse_per_dimension": error.tolist()}
+    metrics = {"nmse": error.mean().item(), "nmse_per_dimension": error.tolist()}
+    if len(x) < (needed := MIN_SAMPLES_PER_DIMENSION * x.shape[1]):
+        metrics["warning"] = (
+            f"NMSE is unreliable: the probe has {len(x):,} samples, and {x.shape[1]} dimensions need {needed:,} "
+            "(raise --probe-size, add data or lower --latent-dim)"
+        )
+    return metrics
+
+
+def action_variance(train_set: Dataset) -> float:
+    """The mean variance of the train actions, which NMSE is relative to."""
+    return train_set.rows["action"][train_set.transitions].var(0, dtype=np.float64).mean()
+
+
+def without_future(batch: Batch) -> Batch:
+    """The batch with the frame and masks of time t in place of all later ones."""
+    windows = {name: batch[name].clone() for name in ("frames", "masks", "agent") if name in batch}
+    for window in windows.values():
+        window[:, 3:] = window[:, 2:3].clone()
+    return batch | windows
 
 
 def shares(
@@ -90,16 +114,25 @@ def probe(
     device: torch.device,
     *,
     most: int,
+    control: bool = True,
 ) -> dict[str, Any]:
-    """`nmse` and `shares` of a model as it is now, if there are actions and masks, from `most` transitions a split."""
-    found: dict[str, Any] = {}
-    if "action" in train_set.rows:
+    """`nmse` and `shares` of a model as it is now, if there are actions and masks, from `most` transitions a split.
+
+    control: also `nmse_without_future`, of a second probe on latent actions that saw nothing after time t.
+    """
+
+    def linear_probe(function: Callable[[Batch], Tensor]) -> dict[str, Any]:
         pairs = []
         for dataset in (train_set, test_set):
             t = dataset.some(most)
-            pairs += [outputs(encode, dataset, fields, t, device), torch.from_numpy(dataset.rows["action"][t])]
-        variance = train_set.rows["action"][train_set.transitions].var(0, dtype=np.float64).mean()
-        found |= nmse(*pairs, variance)
+            pairs += [outputs(function, dataset, fields, t, device), torch.from_numpy(dataset.rows["action"][t])]
+        return nmse(*pairs, action_variance(train_set))
+
+    found: dict[str, Any] = {}
+    if "action" in train_set.rows:
+        found |= linear_probe(encode)
+        if control:
+            found["nmse_without_future"] = linear_probe(lambda batch: encode(without_future(batch)))["nmse"]
     if test_set.has_masks:
         found |= shares(encode, test_set, fields, device, pairs=min(most // 10, 1000))
     return found
@@ -113,27 +146,38 @@ def env_maker(test_set: Dataset, args: Any) -> Callable[[], gymnasium.Env]:
 
 def check(train_set: Dataset, test_set: Dataset, args: Any) -> None:
     """Tries before training what its end needs: labels, clips and OpenGL. UserError if something is not there."""
+    if getattr(args, "capture_video", False) and test_set.render == "video":
+        raise UserError(f"--capture-video: {test_set.folder.parent} holds recordings, and has no simulator to roll out")
     if args.stages == "all" and "action" in train_set.rows:
+        if min(args.num_labels, default=0) < 1:
+            raise UserError("--num-labels takes one or more positive numbers")
         train_set.labelled(max(args.num_labels), args.seed)
         if test_set.render != "video":
             with contextlib.closing(env_maker(test_set, args)()) as env:
                 env.reset(seed=0)
 
 
-def rollout(act: Callable[[Tensor], Tensor], test_set: Dataset, args: Any, device: torch.device) -> dict[str, Any]:
+def rollout(
+    act: Callable[[Tensor], Tensor], test_set: Dataset, args: Any, device: torch.device, video: Path | None = None
+) -> dict[str, Any]:
     """Plays --eval-episodes episodes on held-out backgrounds, --eval-envs side by side, a process each.
 
     act: uint8 frames (N, 3, H, W, 3), the newest last, to actions (N, A). Returns the returns, their mean, on
     Meta-World the success rate, and `normalised`. No simulator goes on from recorded videos: there it is `open_loop`.
+    video: the file in which to save the first episodes.
     """
     if test_set.render == "video":
         return open_loop(act, test_set, device)
+    from common.intervals import mean_interval, rate_interval  # only here: SciPy and PyAV are slow to import
+    from common.video import write_video
+
     make, name = env_maker(test_set, args), f"{test_set.render}/observation"
     count, num_envs = args.eval_episodes, min(args.eval_envs, args.eval_episodes)
     returns, successes = [], []
+    filmed: list[list[np.ndarray]] = [[] for _ in range(min(count, VIDEO_EPISODES) if video else 0)]
     torch.cuda.empty_cache()  # each environment's OpenGL context needs GPU memory that training has left cached
     # Else each process imports the method script, and torch with it.
-    with mock.patch("__main__.__file__", None, create=True):
+    with mock.patch("__main__.__file__", None, create=True), mock.patch("__main__.__spec__", None, create=True):
         vector = gymnasium.vector.AsyncVectorEnv([make] * num_envs, context="spawn")
     with contextlib.closing(vector) as envs:
         for first in range(0, count, num_envs):
@@ -146,14 +190,21 @@ def rollout(act: Callable[[Tensor], Tensor], test_set: Dataset, args: Any, devic
                     action = act(torch.from_numpy(frames).to(device)).float().clamp(-1, 1).cpu().numpy()
                 observation, reward, terminated, truncated, _ = envs.step(action)
                 frames = np.concatenate([frames[:, 1:], observation[name][:, None]], axis=1)
+                for episode, frame, is_running in zip(filmed[first:], observation[name], running):
+                    if is_running:
+                        episode.append(frame.copy())
                 total += reward * running
                 success |= terminated & running  # episodes of Meta-World end on success, others never do
                 running &= ~(terminated | truncated)
             returns += total.tolist()
             successes += success.tolist()
+    if video:
+        write_video(video, filmed)
     result = {"return": float(np.mean(returns[:count])), "returns": returns[:count]}
+    result["return_ci95"] = mean_interval(returns[:count])
     if TASKS[test_set.env].suite == "dmw":
         result["success_rate"] = float(np.mean(successes[:count]))
+        result["success_rate_ci95"] = rate_interval(successes[:count])
     return result | normalised(result, test_set, args.eval_steps)
 
 

@@ -36,7 +36,7 @@ from common.tracking import Tracker
 
 # Arguments that change neither the data nor the method: a run may go on with others.
 FREE = {"stages", "num_labels", "data_dir", "runs_dir", "clips_dir", "variant", "device", "eval_envs", "compile"}
-FREE |= {"log_every", "checkpoint_minutes", "track", "wandb_project_name", "wandb_entity"}
+FREE |= {"log_every", "checkpoint_minutes", "track", "wandb_project_name", "wandb_entity", "capture_video"}
 
 
 def seed_update(seed: int, step: int) -> None:
@@ -60,11 +60,27 @@ def fixed_settings(args: Any) -> dict[str, Any]:
     return {name: value for name, value in dataclasses.asdict(args).items() if name not in FREE}
 
 
-class Run:
-    """default: the arguments of the same --env and --quick without further flags, after which the run is named."""
+def format_metrics(metrics: dict[str, Any]) -> str:
+    """The scalar metrics in one line, with their confidence intervals and any warning."""
+    parts = []
+    for name, value in metrics.items():
+        if isinstance(value, float):
+            parts.append(f"{name} {value:.4g}")
+            if interval := metrics.get(f"{name}_ci95"):
+                parts[-1] += f" (95% CI {interval[0]:.4g} to {interval[1]:.4g})"
+    return ", ".join(parts) + (f"; {metrics['warning']}" if "warning" in metrics else "")
 
-    def __init__(self, args: Any, default: Any, script: str, dataset: Dataset) -> None:
+
+class Run:
+    """default: the arguments of the same --env and --quick without further flags, after which the run is named.
+
+    has_lam: False for a baseline, which is finished without a latent action model.
+    """
+
+    def __init__(self, args: Any, default: Any, script: str, dataset: Dataset, has_lam: bool = True) -> None:
         self.name, self.transitions = Path(script).stem, len(dataset.transitions)
+        self.has_lam = has_lam
+        self.capture_video = getattr(args, "capture_video", False)  # copies of older scripts lack the flag
         device = get_device(args.device)
         variant = run_folder.shorten(args.variant or difference(args, default))
         self.dir = args.runs_dir / self.name / args.env / variant / f"seed{args.seed}"
@@ -87,7 +103,7 @@ class Run:
             self.result |= read_json(self.dir / "result.json")
         commit = ["git", "-C", str(Path(script).parent), "describe", "--always", "--dirty", "--exclude=*"]
         self.origin = {  # of the stages that follow
-            "command": shlex.join(["python", *sys.argv]),
+            "command": shlex.join(["python", *sys.orig_argv[1:]]),  # sys.argv lacks a -m
             "commit": subprocess.run(shlex.join(commit), shell=True, capture_output=True, text=True).stdout.strip(),
             "machine": machine(device),
             "torch": torch.__version__,
@@ -126,14 +142,27 @@ class Run:
         self.lock.close()
 
     def is_finished(self, args: Any) -> bool:
-        wanted = {f"policy-{count}" for count in args.num_labels if args.stages == "all"}
-        return self.result.keys() >= {"trained", *wanted}
+        return ("trained" in self.result or not self.has_lam) and not self.budgets_left(args)
+
+    def budgets_left(self, args: Any) -> list[int]:
+        """The label budgets whose policy still lacks its result, or a video that was asked for."""
+
+        def is_done(name: str) -> bool:
+            return name in self.result and (not self.capture_video or (self.dir / f"{name}.mp4").exists())
+
+        return [count for count in args.num_labels if args.stages == "all" and not is_done(f"policy-{count}")]
+
+    def evaluate(self, count: int, rollout: Callable[..., dict[str, Any]]) -> None:
+        """Rolls out the policy of a label budget. If only its video was missing, the recorded result stays."""
+        metrics = rollout(video=self.dir / f"policy-{count}.mp4" if self.capture_video else None)
+        self.once(f"policy-{count}", lambda: metrics)
 
     def log(self, stage: str, step: int, values: dict[str, float]) -> None:
         """Prints numbers and adds them to metrics.jsonl. UserError if one is not finite."""
+        text = format_metrics(values)
         values = {name: value for name, value in values.items() if isinstance(value, float)}  # no lists
         if "loss" not in values or not sys.stderr.isatty():  # in a terminal, the bar shows the loss
-            tqdm.write(f"{stage} {step:,}: " + ", ".join(f"{name} {value:.4g}" for name, value in values.items()))
+            tqdm.write(f"{stage} {step:,}: {text}")
             sys.stdout.flush()
         append_line(self.dir / "metrics.jsonl", {"stage": stage, "step": step, "time": time.time()} | values)
         if self.tracker:
@@ -154,8 +183,7 @@ class Run:
         """Measures and records something, unless the result has it."""
         if name not in self.result:
             self.record(**{name: measure()})
-            numbers = {key: value for key, value in self.result[name].items() if isinstance(value, float)}
-            print(f"{name}: " + ", ".join(f"{key} {value:.4g}" for key, value in numbers.items()), flush=True)
+            print(f"{name}: {format_metrics(self.result[name])}", flush=True)
             if self.tracker:
                 self.tracker.publish(self.result)
 

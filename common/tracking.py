@@ -38,14 +38,15 @@ class Tracker:
         self.run.log({f"{stage}/{name}": value for name, value in values.items()} | {f"{stage}/step": step})
 
     def publish(self, result: dict[str, Any]) -> None:
-        """Puts the measurements of result.json into the summary, and sends the figures that have changed."""
+        """Puts the measurements of result.json into the summary, and sends figures and videos that have changed."""
         import wandb
 
         for section, values in result.items():
             if isinstance(values, dict) and section not in ("args", "stages"):
                 self.run.summary.update({f"{section}/{name}": value for name, value in values.items()})
-        for path in sorted(self.folder.glob("[!.]*.png")):
+        for path in [*self.folder.glob("[!.]*.png"), *self.folder.glob("policy-*.mp4")]:
             version = (path, path.stat().st_mtime_ns)
             if version not in self.sent:
-                self.run.log({path.stem: wandb.Image(str(path))})
+                media = wandb.Image(str(path)) if path.suffix == ".png" else wandb.Video(str(path), format="mp4")
+                self.run.log({path.stem: media})
                 self.sent.add(version)

@@ -2,6 +2,7 @@
 
 import json
 
+import av
 import numpy as np
 import pytest
 import torch
@@ -9,7 +10,10 @@ from sklearn.linear_model import LinearRegression
 
 from common import evaluation
 from common.data import Dataset, normalise
+from common.intervals import mean_interval, rate_interval
 from common.masks import dilate, occlusion, unpack_masks
+from common.run import format_metrics
+from common.video import write_video
 
 CPU = torch.device("cpu")
 
@@ -83,3 +87,53 @@ def test_open_loop(data_dir):
     assert found["open_loop"] == pytest.approx(1, abs=0.05)
     assert found["open_loop_previous_action"] == pytest.approx(2, abs=0.4)  # these actions are independent
     json.dumps(found)
+
+
+def position(batch: dict[str, torch.Tensor], frame: int) -> torch.Tensor:
+    """The planted square's center (B, 2) in one frame of the windows."""
+    mask = unpack_masks(batch["masks"][:, frame], 32)[:, 0]
+    return torch.stack([mask.sum(axis) @ torch.linspace(-1, 1, 32) / mask.sum((1, 2)) for axis in (2, 1)], dim=1)
+
+
+def test_a_latent_action_that_is_the_action_needs_the_future(data_dir):
+    """The planted action is the square's next position."""
+    splits = [Dataset(data_dir, "planted", split) for split in ("train", "test")]
+    metrics = evaluation.probe(lambda batch: position(batch, 3), *splits, ["masks"], CPU, most=300)
+    assert metrics["nmse"] < 0.01
+    assert metrics["nmse_without_future"] == pytest.approx(1, abs=0.2)
+
+
+def test_a_latent_action_that_is_the_pose_does_not(data_dir):
+    splits = [Dataset(data_dir, "planted", split) for split in ("train", "test")]
+    for split in splits:  # an expert whose action follows from the pose
+        split.rows["action"][split.transitions] = -position(split.batch(split.transitions, None, ["masks"]), 2).numpy()
+    metrics = evaluation.probe(lambda batch: position(batch, 2), *splits, ["masks"], CPU, most=300)
+    assert metrics["nmse"] < 0.01 and metrics["nmse_without_future"] < 0.01
+
+
+def test_no_later_frame_is_left_in_long_windows():
+    batch = {"frames": torch.arange(7)[None]}
+    assert evaluation.without_future(batch)["frames"].tolist() == [[0, 1, 2, 2, 2, 2, 2]]
+
+
+def test_a_probe_with_too_few_samples_says_so():
+    z = torch.randn(100, 16)
+    few, enough = (evaluation.nmse(z[:count], z[:count, :2], z, z[:, :2], 1.0) for count in (20, 80))
+    assert "the probe has 20 samples, and 16 dimensions need 80" in format_metrics(few)
+    assert "warning" not in enough
+
+
+def test_confidence_intervals():
+    assert mean_interval([1, 2, 3, 4, 5]) == pytest.approx([1.037, 4.963], abs=1e-3)  # 3 +- 2.776 sqrt(2.5 / 5)
+    assert mean_interval([2, 2]) == [2, 2] and mean_interval([2]) is None
+    assert rate_interval([False] * 20) == pytest.approx([0, 1.96**2 / (20 + 1.96**2)], abs=1e-4)
+    metrics = {"success_rate": 0.5, "success_rate_ci95": rate_interval([True, False] * 10)}
+    assert format_metrics(metrics) == "success_rate 0.5 (95% CI 0.2993 to 0.7007)"
+
+
+def test_an_episode_that_ends_early_holds_its_last_frame(tmp_path):
+    frames = [np.full((8, 8, 3), (red, 0, 0), np.uint8) for red in (50, 120, 200)]
+    write_video(tmp_path / "rollouts.mp4", [frames[:2], frames])
+    with av.open(tmp_path / "rollouts.mp4") as video:
+        reds = [frame.to_ndarray(format="rgb24")[128, [128, 384], 0] for frame in video.decode(video=0)]
+    np.testing.assert_allclose(reds, [[50, 50], [120, 120], [120, 200]], atol=10)

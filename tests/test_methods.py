@@ -9,10 +9,13 @@ import subprocess
 import sys
 from pathlib import Path
 
+import av
 import pytest
 import torch
+import tyro
 from tiny_runs import SCRIPTS, TINY, run
 
+import make_dataset
 from common.cli import UserError
 from common.run import read_metrics
 
@@ -23,9 +26,10 @@ ROOT = Path(__file__).parents[1]
 def simulated(folder) -> Path:
     """Holds small simulated data sets too."""
     sizes = "--train-transitions 160 --test-transitions 160 --shard-transitions 80 --episode-length 40".split()
+    sizes += ["--image-size", "32"]
     for env in ("cheetah-run", "push"):
-        command = ["make_dataset.py", "--env", env, "--quick", "--backgrounds", "synthetic", "--workers", "1", *sizes]
-        subprocess.run([sys.executable, ROOT / command[0], *command[1:]], cwd=folder, check=True)
+        words = ["--backgrounds", "synthetic", "--workers", "1", "--data-dir", str(folder / "data"), *sizes]
+        make_dataset.main(tyro.cli(make_dataset.Args, args=words, default=make_dataset.defaults(env, quick=True)))
     return folder
 
 
@@ -61,9 +65,12 @@ def test_whole_run(script, env, whole_run):
     run_dir = whole_run(script, env)
     result = json.loads((run_dir / "result.json").read_text())
     policy = result["policy-100"]
-    assert len(policy["returns"]) == 1 and ("success_rate" in policy) == (env == "push")
+    assert len(policy["returns"]) == 1 and ("success_rate" in policy) == ("success_rate_ci95" in policy) == (
+        env == "push"
+    )
     for state in ("untrained", "trained"):
         assert result[state]["nmse"] > 0 and result[state]["background_share"] >= 0
+        assert 0 < result[state]["nmse_without_future"] != result[state]["nmse"]
     for picture in ("world_model.png", "curves.png"):
         assert (run_dir / picture).stat().st_size > 10_000
     for stage in ("lam", "policy", "decoder-100"):
@@ -98,6 +105,24 @@ def test_a_killed_run_ends_with_the_same_bits(script, simulated, whole_run):
     before = (killed / "result.json").read_bytes()
     run(script, simulated, *flags)
     assert (killed / "result.json").read_bytes() == before
+
+
+def test_a_video_of_a_finished_run(simulated, whole_run):
+    run_dir = whole_run("lapo", "push")
+    before = (run_dir / "result.json").read_bytes()
+    run("lapo", simulated, "--env", "push", "--variant", "whole", "--capture-video")
+    assert (run_dir / "policy-100.mp4").exists()
+    assert (run_dir / "result.json").read_bytes() == before
+
+
+def test_a_baseline_rolls_out_with_an_interval_and_a_video(simulated):
+    flags = "--variant x --policy-updates 1 --eval-episodes 2 --eval-envs 1 --capture-video"
+    run("baselines.bc", simulated, *flags.split())
+    run_dir = simulated / "runs/bc/cheetah-run/x/seed1"
+    policy = json.loads((run_dir / "result.json").read_text())["policy-100"]
+    assert policy["return_ci95"][0] <= min(policy["returns"]) <= max(policy["returns"]) <= policy["return_ci95"][1]
+    with av.open(run_dir / "policy-100.mp4") as video:
+        assert [(frame.width, frame.height) for frame in video.decode(video=0)] == [(2 * 256, 256)] * 10
 
 
 def refusal(script: str, folder: Path, *flags: str) -> str:

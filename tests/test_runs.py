@@ -168,7 +168,7 @@ def test_help_texts_and_new_flags_are_no_change(begin, script):
 
 
 def test_changed_code_continues_with_the_saved_script(script, data_dir, tmp_path, monkeypatch):
-    flags = f"--env planted --data-dir {data_dir} --variant x --lam-updates 1 --policy-updates 1 --decoder-updates 1"
+    flags = f"--env planted --data-dir {data_dir} --variant x --lam-updates 2 --policy-updates 1 --decoder-updates 1"
     words = f"{TINY} {flags}".split()
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.delitem(sys.modules, "copied", raising=False)

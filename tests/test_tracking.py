@@ -3,9 +3,12 @@
 import json
 from collections.abc import Iterator
 
+import numpy as np
 import pytest
 import wandb
 from tiny_runs import run
+
+from common.video import write_video
 
 
 @pytest.fixture
@@ -34,6 +37,8 @@ def test_results_and_figures_arrive(finished, data_dir, tmp_path):
     flags = f"--env planted --data-dir {data_dir} --track --variant {variant}".split()
     flags += "--lam-updates 2 --policy-updates 1 --decoder-updates 1".split()
     run("lapo", tmp_path, *flags)
+    folder = tmp_path / "runs/lapo/planted" / variant / "seed1"
+    write_video(folder / "policy-100.mp4", [np.zeros((2, 8, 8, 3), np.uint8)])  # planted data have no simulator
     run("lapo", tmp_path, *flags, "--wandb-project-name", "from-flag", "--wandb-entity", "team")
 
     first, second = finished
@@ -41,11 +46,10 @@ def test_results_and_figures_arrive(finished, data_dir, tmp_path):
     assert first["id"] == second["id"] and len(first["id"]) <= 16
     assert first["name"].startswith("lapo/planted/lr:1,2") and first["name"].endswith("/seed1")
     assert first["config"]["script"] == "lapo"
-    folder = tmp_path / "runs/lapo/planted" / variant / "seed1"
     result = json.loads((folder / "result.json").read_text())
     assert first["summary"]["lam/step"] == 2
     for tracked in finished:
         assert tracked["summary"]["trained/nmse"] == result["trained"]["nmse"]
         assert tracked["summary"]["policy-100/open_loop"] == result["policy-100"]["open_loop"]
-    sent = {path.name.split("_")[0] for path in folder.glob("wandb/offline-*/files/media/images/*.png")}
-    assert sent == {"curves", "world"}
+    sent = {path.name.split("_")[0] for path in folder.glob("wandb/offline-*/files/media/*/*")}
+    assert sent == {"curves", "world", "policy-100"}

@@ -22,11 +22,17 @@ TINY = (
     "--quick --lam-updates 20 --policy-updates 20 --decoder-updates 20 --batch-size 16 --latent-dim 16 "
     "--num-labels 100 --probe-size 20 --eval-episodes 1 --eval-steps 10 --log-every 5 --checkpoint-minutes 0"
 )
+TINY_BASELINE = (
+    "--quick --policy-updates 20 --batch-size 16 --latent-dim 16 --num-labels 100 --eval-episodes 1 --eval-steps 10 "
+    "--log-every 5 --checkpoint-minutes 0"
+)
+BASELINES = {"baselines.bc": TINY_BASELINE, "baselines.idm": f"{TINY_BASELINE} --idm-updates 20"}
 
 
 def parse(script: str, *flags: str) -> Any:
     """The arguments of a tiny run."""
-    module, words = importlib.import_module(script), [*f"{TINY} {SCRIPTS.get(script, '')}".split(), *flags]
+    module = importlib.import_module(script)
+    words = [*BASELINES.get(script, f"{TINY} {SCRIPTS.get(script, '')}").split(), *flags]
     default = module.defaults(*env_and_quick(words, "cheetah-run"))
     return tyro.cli(module.Args, default=default, args=words)
 

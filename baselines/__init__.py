@@ -1,0 +1,1 @@
+"""Controls that learn a policy from the same labels, without latent actions."""

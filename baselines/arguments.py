@@ -1,0 +1,104 @@
+"""The flags of the method scripts that apply without latent actions, with MaskLAM's defaults."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Any, ClassVar
+
+import torch
+import tyro
+
+from common.tasks import is_meta_world
+
+
+@dataclass
+class Args:
+    env: str = "cheetah-run"
+    """task to train on, see common/tasks.py; or the name of a dataset that import_data.py made"""
+    seed: int = 1
+    """seed of the initial weights, the order of the data and the choice of labels"""
+    quick: bool = False
+    """small networks and a short schedule for a CPU with two cores; the code path stays the same"""
+    distractors: bool = True
+    """train and evaluate on the distractor render; --no-distractors takes the clean one"""
+    num_labels: tuple[int, ...] = (128_000,)
+    """labelled transitions, drawn by whole episodes; several budgets train and evaluate a policy each"""
+    latent_dim: int = 128
+    """width of the layer that holds the latent action in the methods' policy"""
+    policy_scale: int = 4
+    """channel multiplier of the policy's encoder"""
+    batch_size: int = 512
+    """transitions in one update, all stages"""
+    policy_epochs: float = 2
+    """policy: as many updates as this many passes over the whole train split have"""
+    policy_updates: int | None = None
+    """policy: updates; None: from --policy-epochs"""
+    policy_lr: float = 4e-4
+    """policy: peak learning rate"""
+    policy_clip: float = math.inf
+    """policy: largest norm of the gradient"""
+    weight_decay: float = 0.01
+    """decoupled weight decay of AdamW"""
+    eval_episodes: int = 100
+    """episodes of the policy on held-out backgrounds"""
+    eval_steps: int | None = None
+    """steps per episode; None: the task's"""
+    eval_envs: int = 20
+    """environments that run side by side, a process each"""
+    data_dir: Path = Path("data")
+    """folder of the datasets"""
+    runs_dir: Path = Path("runs")
+    """folder of the runs"""
+    clips_dir: Path | None = None
+    """folder of the clips that made the dataset, if they are elsewhere now"""
+    variant: str = ""
+    """name of the run's folder; empty: made from the arguments that differ from the defaults"""
+    device: str = "auto"
+    """cuda, cuda:N or cpu; auto takes the GPU if there is one"""
+    compile: bool = torch.cuda.is_available()
+    """torch.compile the loss"""
+    log_every: int = 100
+    """updates between two lines of metrics"""
+    checkpoint_minutes: float = 5
+    """time between two checkpoints; a rerun resumes from the last one"""
+    track: bool = False
+    """send metrics, results and figures to Weights & Biases too"""
+    wandb_project_name: Annotated[str | None, tyro.conf.arg(aliases=["--wandb-project"])] = None
+    """W&B project; None: WANDB_PROJECT, or latent-actions"""
+    wandb_entity: str | None = None
+    """W&B team or user; None: WANDB_ENTITY, or your default"""
+    capture_video: bool = False
+    """save the first evaluation episodes as policy-<labels>.mp4, also of a finished run"""
+
+    # Not flags here, but common/ reads them.
+    mask_source: ClassVar[str] = "gt"
+    stages: ClassVar[str] = "all"
+
+
+DMW = {"batch_size": 128, "policy_epochs": 4, "policy_lr": 2e-4}
+QUICK = {
+    "policy_scale": 1,
+    "batch_size": 32,
+    "policy_updates": 300,
+    "policy_lr": 1e-3,
+    "num_labels": (5000,),
+    "eval_episodes": 4,
+    "eval_envs": 2,
+    "log_every": 20,
+    "checkpoint_minutes": 1,
+}
+QUICK_DMW = {"policy_updates": 200, "eval_steps": 250}
+
+
+def task_defaults(env: str, quick: bool) -> dict[str, Any]:
+    """What differs from the defaults of `Args` on a task."""
+    changes: dict[str, Any] = {"env": env, "quick": quick}
+    if is_meta_world(env):
+        changes |= DMW
+    if quick:
+        changes |= QUICK
+    if quick and is_meta_world(env):
+        changes |= QUICK_DMW
+    return changes

@@ -1,0 +1,48 @@
+"""Behavior cloning on the labelled transitions alone: what the labels give without the videos.
+
+    python -m baselines.bc --env cheetah-run --num-labels 2000
+
+Labels, network and rollouts are those of the method scripts with the same flags, and it trains as long as their policy.
+"""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+
+import torch
+import tyro
+
+from baselines import arguments
+from baselines.arguments import Args
+from baselines.supervised import Policy, fit, labelled_batches, open_labelled
+from common import evaluation, pictures
+from common.cli import env_and_quick
+from common.device import get_device
+from common.run import Run, read_metrics
+
+
+def defaults(env: str, quick: bool) -> Args:
+    return Args(**arguments.task_defaults(env, quick))
+
+
+def main(args: Args) -> None:
+    device = get_device(args.device)
+    train_set, test_set = open_labelled(args)
+    run = Run(args, defaults(args.env, args.quick), __file__, train_set, has_lam=False)
+    if run.is_finished(args):
+        return
+    evaluation.check(train_set, test_set, args)
+
+    for count in run.budgets_left(args):
+        torch.manual_seed(args.seed)
+        policy = Policy(train_set, args.policy_scale, args.latent_dim, device)
+        labelled = train_set.labelled(count, args.seed)
+        fit(run, args, f"policy-{count}", policy, partial(labelled_batches, train_set, labelled, args, device))
+        run.evaluate(count, partial(evaluation.rollout, policy, test_set, args, device))
+    pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
+    run.close()
+
+
+if __name__ == "__main__":
+    main(tyro.cli(Args, default=defaults(*env_and_quick(sys.argv[1:], Args.env)), description=__doc__))

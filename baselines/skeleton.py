@@ -1,0 +1,138 @@
+"""The networks, schedule and training loop of masklam.py, verbatim; tests/test_baselines.py keeps them so.
+
+A copy, so that editing a method script does not change the baselines that it is compared with.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import torch
+import torch.nn.functional as F
+from torch import Tensor, nn
+from tqdm import tqdm
+
+from baselines.arguments import Args
+from common.data import Batch
+from common.device import autocast
+from common.run import Run, seed_update
+
+
+class ResidualBlock(nn.Module):
+    """ReLU, 3x3 convolution, ReLU, 3x3 convolution, plus the input."""
+
+    activation = staticmethod(F.relu)
+
+    def __init__(self, channels: int) -> None:
+        super().__init__()
+        self.conv1 = nn.Conv2d(channels, channels, 3, padding=1)
+        self.conv2 = nn.Conv2d(channels, channels, 3, padding=1)
+
+    def forward(self, x: Tensor) -> Tensor:
+        return x + self.conv2(self.activation(self.conv1(self.activation(x))))
+
+
+class Impala(nn.Sequential):
+    """IMPALA's convolutional trunk (arXiv 1802.01561): (B, in_channels, H, W) to (B, 32 m, H/8, W/8)."""
+
+    def __init__(self, in_channels: int, scale: int) -> None:
+        layers: list[nn.Module] = []
+        for channels in (16 * scale, 32 * scale, 32 * scale):
+            layers += [nn.Conv2d(in_channels, channels, 3, padding=1), nn.MaxPool2d(3, stride=2, padding=1)]
+            layers += [ResidualBlock(channels), ResidualBlock(channels)]
+            in_channels = channels
+        super().__init__(*layers)
+
+
+class Encoder(nn.Sequential):
+    """IMPALA trunk, flatten, ReLU, linear: (B, in_channels, size, size) to (B, out_dim)."""
+
+    def __init__(self, in_channels: int, scale: int, size: int, out_dim: int) -> None:
+        head = nn.Linear(32 * scale * (size // 8) ** 2, out_dim)
+        super().__init__(Impala(in_channels, scale), nn.Flatten(), nn.ReLU(), head)
+
+
+class ActionDecoder(nn.Sequential):
+    """Latent action (B, d_z) to action (B, action_dim): two hidden layers with ReLU."""
+
+    def __init__(self, latent_dim: int, action_dim: int, hidden_dim: int = 256) -> None:
+        layers = [nn.Linear(latent_dim, hidden_dim), nn.ReLU(), nn.Linear(hidden_dim, hidden_dim), nn.ReLU()]
+        super().__init__(*layers, nn.Linear(hidden_dim, action_dim))
+
+
+def orthogonal_init(module: nn.Module) -> None:
+    """Orthogonal weights and zero biases; for `nn.Module.apply`."""
+    if isinstance(module, (nn.Linear, nn.Conv2d, nn.ConvTranspose2d)):
+        nn.init.orthogonal_(module.weight)
+        if module.bias is not None:
+            nn.init.zeros_(module.bias)
+
+
+def schedule(args: Args, stage: str, step: int, updates: int) -> float:
+    """Learning rate of update `step` (from 0) of a stage, relative to its peak: cosine annealing."""
+    return 0.5 * (1 + math.cos(math.pi * step / updates))
+
+
+def train(
+    run: Run,
+    args: Args,
+    stage: str,
+    model: nn.Module,
+    loss_fn: Callable[[Batch], dict[str, Tensor]],
+    batches: Callable[..., Iterator[Batch]],
+    probe: Callable[[], dict[str, Any]] = dict,
+) -> None:
+    """Trains one stage to its end, from where it was saved last; AdamW at the rate of `schedule`.
+
+    Args:
+        stage: the word before a hyphen names its arguments: decoder-5000 has --decoder-updates, -lr and -clip.
+        loss_fn: a batch to what is logged, by name; `loss` is minimised.
+        batches: to batches from number `start` on.
+        probe: further numbers to log, which are measured ten times.
+    """
+    word = stage.partition("-")[0]
+    updates, lr, clip = (getattr(args, f"{word}_{name}") for name in ("updates", "lr", "clip"))
+    updates = updates or round(getattr(args, f"{word}_epochs") * run.transitions / args.batch_size)
+    device, saved = next(model.parameters()).device, run.load(stage) or {"step": 0, "seconds": 0.0}
+    optimizer = torch.optim.AdamW(model.parameters(), lr, weight_decay=args.weight_decay, fused=True)
+    if start := saved["step"]:
+        model.load_state_dict(saved["model"])
+        if start < updates:
+            optimizer.load_state_dict(saved["optimizer"])
+    if args.compile:
+        loss_fn = torch.compile(loss_fn, dynamic=False)
+
+    model.train()
+    sums: dict[str, Tensor] = {}
+    logged, log_time = start, time.monotonic()
+    save_time, begin = log_time, log_time - saved["seconds"]
+    bar = tqdm(range(start, updates), stage, updates, initial=start, unit="update", disable=None)  # in terminals only
+    for step, batch in zip(bar, batches(start=start)):
+        seed_update(args.seed, step)  # random numbers in a loss follow from the update, also after a kill
+        optimizer.param_groups[0]["lr"] = lr * schedule(args, stage, step, updates)
+        with autocast(device):
+            logs = loss_fn(batch)
+        optimizer.zero_grad()
+        logs["loss"].backward()
+        logs["gradient"] = nn.utils.clip_grad_norm_(model.parameters(), clip)
+        optimizer.step()
+        sums = {name: sums.get(name, 0) + value.detach() for name, value in logs.items()}
+
+        done, now = step + 1, time.monotonic()
+        is_tenth = done * 10 // updates > step * 10 // updates
+        if done % args.log_every and not is_tenth:
+            continue
+        values = {name: total.item() / (done - logged) for name, total in sums.items()}
+        bar.set_postfix(loss=values["loss"])
+        run.log(stage, done, values | {"samples_per_s": args.batch_size * (done - logged) / (now - log_time)})
+        if is_tenth and (found := probe()):
+            run.log(stage, done, found)
+        if done == updates or now - save_time > 60 * args.checkpoint_minutes:
+            state = {"model": model.state_dict(), "step": done, "seconds": now - begin}
+            run.save(stage, state | ({"optimizer": optimizer.state_dict()} if done < updates else {}))
+            save_time = now
+        sums, logged, log_time = {}, done, time.monotonic()
+    model.eval()

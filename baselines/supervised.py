@@ -1,0 +1,62 @@
+"""Regression from frames to actions, which both baselines are made of."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterator
+
+import numpy as np
+import torch
+import torch.nn.functional as F
+from torch import Tensor, nn
+
+from baselines.arguments import Args
+from baselines.skeleton import ActionDecoder, Encoder, orthogonal_init, train
+from common.cli import UserError
+from common.data import Batch, Dataset, ahead, normalise, open_split
+from common.run import Run
+
+
+class Policy(nn.Module):
+    """The methods' latent policy and action decoder as one network: uint8 (B, F, H, W, 3) to actions (B, A)."""
+
+    seen: tuple[int, ...] = (0, 1, 2)  # of a window's frames t-2, t-1, t, t+1
+
+    def __init__(self, dataset: Dataset, scale: int, latent_dim: int, device: torch.device) -> None:
+        super().__init__()
+        self.encoder = Encoder(3 * len(self.seen), scale, dataset.image_size, latent_dim)
+        self.decoder = ActionDecoder(latent_dim, dataset.meta["action_dim"])
+        self.apply(orthogonal_init).to(device, memory_format=torch.channels_last)  # type: ignore[call-overload]
+
+    def forward(self, frames: Tensor) -> Tensor:
+        stack = torch.stack([frames[:, index] for index in self.seen], dim=1)
+        return self.decoder(self.encoder(normalise(stack).flatten(1, 2)))
+
+
+def open_labelled(args: Args) -> tuple[Dataset, Dataset]:
+    """The train and test splits. UserError if they have no actions."""
+    train_set = open_split(args, "train", ["frames"])
+    if "action" not in train_set.rows:
+        raise UserError(f"{train_set.folder} has no actions, which the baselines learn from")
+    return train_set, open_split(args, "test", ["frames"])
+
+
+def labelled_batches(
+    dataset: Dataset, labelled: np.ndarray, args: Args, device: torch.device, start: int
+) -> Iterator[Batch]:
+    """Endless batches from number `start` on, drawn with replacement: there may be fewer labels than a batch holds."""
+
+    def load(number: int) -> Batch:
+        t = np.random.default_rng([args.seed, number]).choice(labelled, args.batch_size)
+        return dataset.batch(np.sort(t), None, ["frames", "action"], pin=device.type == "cuda")
+
+    return ahead(load, itertools.count(start), device)
+
+
+def fit(run: Run, args: Args, stage: str, network: Policy, batches: Callable[..., Iterator[Batch]]) -> None:
+    """Trains a network on the mean squared error of its actions."""
+
+    def loss(batch: Batch) -> dict[str, Tensor]:
+        return {"loss": F.mse_loss(network(batch["frames"]).float(), batch["action"].float())}
+
+    train(run, args, stage, network, loss, batches)

@@ -1,0 +1,90 @@
+"""The baselines get what the methods get, and no label more."""
+
+import inspect
+import json
+import shutil
+
+import h5py
+import numpy as np
+import planted
+import pytest
+import torch
+from tiny_runs import BASELINES, run
+
+import masklam
+import reproduce
+from baselines import bc, idm, skeleton
+from common.cli import UserError, write_json
+from common.data import Dataset
+
+
+def test_networks_and_training_loop_are_the_methods():
+    for name in ("ResidualBlock", "Impala", "Encoder", "ActionDecoder", "orthogonal_init", "schedule", "train"):
+        assert inspect.getsource(getattr(skeleton, name)) == inspect.getsource(getattr(masklam, name))
+
+
+@pytest.mark.parametrize("env", ["cheetah-run", "push"])
+@pytest.mark.parametrize("quick", [False, True])
+def test_defaults_are_the_methods(env, quick):
+    expected = {name.replace("lam_", "idm_"): value for name, value in vars(masklam.defaults(env, quick)).items()}
+    for baseline in (bc, idm):
+        assert vars(baseline.defaults(env, quick)).items() <= expected.items()
+
+
+@pytest.mark.parametrize("script", BASELINES)
+def test_only_the_labelled_actions_count(script, tmp_path, capsys):
+    """Other actions are negated, and another budget is trained first: the policy stays the same to the bit."""
+    data_dir = planted.write(tmp_path / "data", train=3, test=1, size=16, shards=1)
+    flags = "--env planted --policy-updates 1".split() + ["--idm-updates", "1"] * (script == "baselines.idm")
+    run(script, tmp_path, *flags, "--variant", "a", "--num-labels", "10")
+    train_set = Dataset(data_dir, "planted", "train")
+    unlabelled = np.setdiff1d(train_set.transitions, train_set.labelled(10, seed=1))
+    shutil.copytree(data_dir, tmp_path / "negated")
+    with h5py.File(tmp_path / "negated/planted/train/00000.h5", "r+") as file:
+        file["action"][unlabelled] *= -1
+    run(script, tmp_path, *flags, "--variant", "b", "--num-labels", "30", "10", "--data-dir", "negated")
+
+    first, second = (torch.load(path)["model"] for path in tmp_path.glob("runs/*/planted/*/seed1/policy-10.pt"))
+    assert all(first[name].equal(second[name]) for name in first)
+    run(script, tmp_path, *flags, "--variant", "a", "--num-labels", "10")
+    assert capsys.readouterr().out.endswith("is finished\n")
+
+
+def test_the_idm_sees_the_next_frame_and_the_policy_does_not(tmp_path):
+    """Planted actions are random, and show in the next frame alone."""
+    planted.write(tmp_path / "data", train=40, test=4, size=16, plain=True)
+    run(
+        "baselines.idm",
+        tmp_path,
+        *"--env planted --variant x --num-labels 800 --idm-updates 150 --log-every 50".split(),
+    )
+    result = json.loads((tmp_path / "runs/idm/planted/x/seed1/result.json").read_text())
+    assert result["idm-800"]["nmse"] < 0.5
+    assert result["policy-800"]["open_loop"] > 0.8
+
+
+def test_cloning_learns_an_action_that_follows_from_the_pose(tmp_path):
+    data_dir = planted.write(tmp_path / "data", train=40, test=4, size=16, plain=True)
+    for path in data_dir.glob("planted/*/*.h5"):
+        with h5py.File(path, "r+") as file:  # the square stands where the previous action sent it
+            file["action"][:] = np.nan_to_num(np.roll(file["action"], 1, axis=0))
+    flags = "--env planted --variant x --num-labels 800 --policy-updates 150 --log-every 50"
+    run("baselines.bc", tmp_path, *flags.split())
+    result = json.loads((tmp_path / "runs/bc/planted/x/seed1/result.json").read_text())
+    assert result["policy-800"]["open_loop"] < 0.5
+
+
+def test_mistakes_show_before_training(data_dir, tmp_path):
+    meta = shutil.copytree(data_dir, tmp_path / "data") / "planted/meta.json"
+    for flags, message in {"--capture-video": "has no simulator", "--num-labels 0": "positive numbers"}.items():
+        with pytest.raises(UserError, match=message):
+            run("baselines.bc", tmp_path, "--env", "planted", *flags.split())
+    write_json(meta, json.loads(meta.read_text()) | {"action_dim": 0})
+    with pytest.raises(UserError, match="train has no actions"):
+        run("baselines.bc", tmp_path, "--env", "planted")
+
+
+def test_rows_of_reproduce():
+    commands = reproduce.run_commands(reproduce.Args("clean", ["push"], ["BC", "IDM"], seeds=1), [])
+    expected = [f"python -m {script} --env push --seed 1 --no-distractors" for script in BASELINES]
+    assert [*commands["push"].values()] == expected
