@@ -48,6 +48,7 @@ METRICS = {  # name in result.json: in tables
 LEGEND = """Mean ± standard deviation over seeds. NMSE: error of a linear map from latent actions to true ones (1: the
 mean action's); untrained: before training. Score: return, on Meta-World success rate, relative to an expert's.
 Background and agent share: how far (squared) a latent action moves when only that is exchanged; 1: as far as with both.
+Without future: the model saw no frame after t. BC: behavior cloning. IDM: a supervised inverse dynamics model, then BC.
 """
 SWEEPS = ["latent-dim", "occlusion", "mask-dilation"]
 DISTILLED = "mask-source=distilled SAM"  # mask names have no spaces, so no flag gives this setting
@@ -90,7 +91,9 @@ def settings_of(command: str) -> tuple[str, frozenset[str]]:
 
 NAMES = {settings_of(command): name for name, command in (ABLATIONS | METHODS).items()}
 NAMES["masklam", frozenset({DISTILLED})] = "MaskLAM@SAM-distilled"
-ORDER = [*METHODS, *ABLATIONS]
+NAMES["bc", frozenset()] = "BC"
+NAMES["idm", frozenset()] = "IDM"
+ORDER = [*METHODS, "BC", "IDM", *ABLATIONS]
 KNOWN = {one.partition("=")[0] for _, settings in NAMES for one in settings} | set(SWEEPS)  # others are notes
 
 
@@ -108,10 +111,11 @@ def defaults_of(saved: dict[str, Any], difference: list[str]) -> dict[str, Any]:
 
 
 def read_run(folder: Path) -> dict[str, Any]:
-    """A run as a row of a table. UserError if it has no latent action model yet."""
+    """A run as a row of a table. UserError if it has neither a latent action model nor a policy yet."""
     path = folder / "result.json"
-    if not path.exists() or "trained" not in (result := read_json(path)):
-        raise UserError(f"{folder} has no finished latent action model; run its command again")
+    result = read_json(path) if path.exists() else {}
+    if not any(name == "trained" or name.startswith("policy-") for name in result):
+        raise UserError(f"{folder} has no finished latent action model or policy; run its command again")
     args = result["args"]
     difference = split_difference(result["difference"], args)
     settings = {args["variant"], *difference} - {"", "default", "quick", "no-distractors"}
@@ -157,13 +161,14 @@ def read_run(folder: Path) -> dict[str, Any]:
         "masks": json.dumps([masks[name] for name in sorted(masks)], sort_keys=True),
         "mask_source": mask_source,
         "distilled": distilled,
+        "has_lam": "trained" in result,
         "policies": [{"labels": labels, **policy} for labels, policy in policies.items()],
         "curve": [line | {"samples": line["step"] * args["batch_size"]} for line in metrics if "nmse" in line],
         **{name: args.get(name.replace("-", "_")) for name in SWEEPS},
-        **dict.fromkeys([*METRICS, "labels", "samples"]),
+        **dict.fromkeys([*METRICS, "labels", "samples", "warning"]),
         **policies.get(labels, {}),
-        **result["trained"],
-        **{f"{name} untrained": value for name, value in result["untrained"].items()},
+        **result.get("trained", {}),
+        **{f"{name} untrained": value for name, value in result.get("untrained", {}).items()},
     }
 
 
@@ -201,7 +206,7 @@ def with_distinct_notes(runs: pd.DataFrame) -> pd.DataFrame:
 
 
 def read_runs(folder: Path) -> pd.DataFrame:
-    """All runs with a latent action model, with notes on what sets them apart."""
+    """All runs with a result, with notes on what sets them apart."""
     rows = []
     for path in sorted(folder.glob("*/*/*/seed*/result.json")):
         try:
@@ -333,7 +338,8 @@ class Page:
             escape=False, caption=escape_latex(title), column_format="l" + "c" * len(rows.columns)
         )
         self.write(f"{name}.tex", latex)
-        self.sections.append(f"## {escape_markdown(title)}\n\n{escape_table(rows, escape_markdown).to_markdown()}\n")
+        markdown = escape_table(rows, escape_markdown).to_markdown(floatfmt=".3f")
+        self.sections.append(f"## {escape_markdown(title)}\n\n{markdown}\n")
 
     def picture(self, name: str) -> Path:
         """Adds a picture, which the caller draws at the path that it gets."""
@@ -346,9 +352,11 @@ def score_tables(page: Page, runs: pd.DataFrame) -> None:
     averages = []
     for metric, title in METRICS.items():
         tasks = [over_seeds(runs, metric, ["method"])]
-        if f"{metric} untrained" in runs:
-            control = over_seeds(runs, f"{metric} untrained", ["method"])
-            tasks.append(control.assign(method=control.method + ", untrained"))
+        controls = {f"{metric} untrained": ", untrained", f"{metric}_without_future": ", without future"}
+        for column, suffix in controls.items():
+            if column in runs:
+                control = over_seeds(runs, column, ["method"])
+                tasks.append(control.assign(method=control.method + suffix))
         if metric in ("nmse", "normalised_paper"):
             tasks.append(paper_numbers(metric, tasks[0]))
         for (suite, render), part in pd.concat(tasks).groupby(["suite", "render"]):
@@ -504,19 +512,32 @@ def strips(page: Page, name: str, runs: pd.DataFrame, data_dir: Path | None) -> 
         pictures.frame_rows(page.picture(f"eigen-cam-{name}"), looks, title=f"Eigen-CAM, {name}{page.about}")
 
 
+def probe_warnings(runs: pd.DataFrame) -> list[str]:
+    """A line of Markdown for each run whose linear probe had too few samples."""
+    return [escape_markdown(f"{run.folder}: {run.warning}") for run in runs.dropna(subset="warning").itertuples()]
+
+
 def compare(folders: list[Path]) -> str:
     """A short table of runs."""
-    columns = ["method", "env", "seed", "nmse", "nmse untrained", "background_share", "agent_share", "return"]
-    columns += ["success_rate", "normalised_paper", "open_loop", "open_loop_previous_action"]
+    columns = ["method", "env", "seed", "nmse", "nmse untrained", "nmse without future"]
+    columns += ["background_share", "agent_share", "return", "return 95% CI", "success_rate", "success_rate 95% CI"]
+    columns += ["normalised_paper", "open_loop", "open_loop_previous_action"]
     runs, about = without_shared(with_distinct_notes(pd.DataFrame([read_run(folder) for folder in folders])))
+    footnotes = probe_warnings(runs)
+    runs = runs.rename(columns={"nmse_without_future": "nmse without future"})
+    for metric in ("return", "success_rate"):
+        if f"{metric}_ci95" in runs:
+            runs[f"{metric} 95% CI"] = runs[f"{metric}_ci95"].dropna().map(lambda ci: f"{ci[0]:.2f} to {ci[1]:.2f}")
     runs = with_labels(runs).reindex(columns=columns).dropna(axis="columns", how="all").rename(columns=METRICS)
     runs = escape_table(runs, escape_markdown).astype(object).where(runs.notna(), None)
-    return f"Runs{escape_markdown(about)}:\n\n{runs.to_markdown(index=False, floatfmt='.3f', missingval='-')}"
+    table = runs.to_markdown(index=False, floatfmt=".3f", missingval="-")
+    return "\n\n".join([f"Runs{escape_markdown(about)}:", table, *footnotes])
 
 
 def make_page(page: Page, runs: pd.DataFrame, args: Args) -> None:
     """All tables and figures of runs at one scale."""
     score_tables(page, with_settings(runs, "mask-source"))
+    page.sections += [f"{line}\n" for line in probe_warnings(runs)]
     for run in runs.drop_duplicates(["env", "render", "data", "masks"]).itertuples():
         if versions := [note for note in run.notes if re.fullmatch(r"(data set|masks) \d+", note)]:
             line = f"{run.env}, {run.render}, {', '.join(versions)}: as in {run.folder}/args.json\n"
@@ -533,7 +554,7 @@ def make_page(page: Page, runs: pd.DataFrame, args: Args) -> None:
     ablation_bars(page, with_settings(runs[~is_baseline], *KNOWN.difference(SWEEPS, ["mask-source"])))
     occluded = with_settings(runs, "occlusion", "no-loss-mask").query("occlusion > 0")
     for env in args.env:
-        first = methods[methods.env == env].drop_duplicates("method")
+        first = methods[(methods.env == env) & methods.has_lam].drop_duplicates("method")
         umap_plots(page, env, first, args.data_dir)
         strips(page, env, first, args.data_dir)
         strips(page, f"{env}-occlusion", occluded[occluded.env == env].drop_duplicates("method"), args.data_dir)

@@ -240,3 +240,30 @@ def test_pictures_of_a_trained_model(tmp_path, data_dir):
     text = (tmp_path / "quick/index.md").read_text()
     for name in ("umap", "world-models", "eigen-cam"):
         assert f"({name}-planted.png)" in text and (tmp_path / f"quick/{name}-planted.png").stat().st_size > 10_000
+
+
+def test_baselines_and_controls(tmp_path):
+    folders = []
+    for script, score in {"bc": 0.2, "idm": 0.3, "masklam": 0.4}.items():
+        folder = write_run(tmp_path / "runs", script, "reach", "default", 1, 0.25, {2000: score / 2, 128_000: score})
+        result = json.loads((folder / "result.json").read_text())
+        result["trained"] |= {"nmse_without_future": 0.75, "warning": "too few samples"}
+        if script != "masklam":
+            del result["trained"], result["untrained"]
+            result["policy-128000"]["return_ci95"] = [100.0, 350.0]
+            (folder / "metrics.jsonl").write_text("")
+        write_json(folder / "result.json", result)
+        folders.append(folder)
+        if script != "idm":  # a baseline alone, then all
+            make_figures.main(Args(tmp_path / "runs", tmp_path / "figures", seeds=1))
+
+    page = tmp_path / "figures/index.md"
+    found = tables(page)
+    scores = found["DMW, distractors: score (paper's expert: 1)"]
+    assert (scores["BC"]["reach"], scores["IDM"]["reach"]) == ("0.200", "0.300")
+    assert found["score (paper's expert: 1) against labels"]["reach: BC"] == {"2000": "0.100", "128000": "0.200"}
+    assert found["DMW, distractors: NMSE"]["MaskLAM@GT, without future"]["reach"] == "0.750"
+    assert "BC" not in found["DMW, distractors: NMSE"]
+    short = make_figures.compare(folders)
+    assert "100.00 to 350.00" in short and "0.750" in short
+    assert short.count("too few samples") == page.read_text().count("too few samples") == 1
