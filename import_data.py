@@ -1,17 +1,19 @@
-"""Make a data set of your own videos, a robot's recordings or published data; all method scripts train on it.
+"""Make a dataset from your own videos, robot demonstrations or published data; all method scripts train on it.
 
     python import_data.py videos DIR --name mine --size 128 --fps 10
     python import_data.py lerobot DIR --name robot --fps 10
+    python import_data.py hdf5 demos.hdf5 --name lift --camera agentview_image
     python import_data.py authors push
+    python import_data.py legacy DIR --data-dir NEW
 
-Writes data/<name>, for --env NAME. If DIR has folders train and test, these are the splits; else the last tenth of the
-episodes, in the order of their names, is for testing. episodes.csv says where each comes from. Masks and actions may be
-absent; make_masks.py makes masks later. `authors` takes a task's data as the paper's authors published it.
+Writes data/<name>, for --env NAME. If DIR has folders train and test, these are the splits; otherwise the last tenth of
+the episodes is held out. episodes.csv lists the source of each episode. Masks and actions are optional; make_masks.py
+adds masks later. `authors` imports a task's data as the paper's authors published it; `legacy` converts datasets and
+runs of earlier versions. See docs/videos.md.
 """
 
 from __future__ import annotations
 
-import json
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -20,6 +22,8 @@ import tyro
 
 from common.cli import UserError, keep_settings
 from common.tasks import TASKS
+from importers import legacy, resume
+from importers.actions import read_actions
 from importers.authors import (
     Authors,
     convert,
@@ -30,10 +34,13 @@ from importers.authors import (
     unfinished_episode,
     write_published,
 )
+from importers.dataset import write_dataset
+from importers.hdf5 import Hdf5, read_hdf5
+from importers.legacy import Legacy
 from importers.lerobot import Lerobot, fetch, read_lerobot
 from importers.recordings import PERCENTILES, SPLITS, Recording, Settings, as_categories, cut, normalise_actions
-from importers.shards import make_shard, write_dataset
-from importers.videos import Videos, beside, read_actions, read_videos
+from importers.shards import make_shard
+from importers.videos import Videos, beside, read_videos
 
 # With the names that other code may import from here, although they are defined in importers/.
 __all__ = [
@@ -66,12 +73,21 @@ __all__ = [
 ]
 
 SHARD_BYTES = 250e6
+Source = Videos | Lerobot | Hdf5 | Authors | Legacy
 
 
-def make(args: Videos | Lerobot, folder: Path, settings: dict[str, Any]) -> None:
+def make(args: Videos | Lerobot | Hdf5, folder: Path, settings: dict[str, Any]) -> None:
     """Imports recordings: plans all shards, and writes those that are missing."""
-    recordings = read_videos(args) if isinstance(args, Videos) else read_lerobot(args)
-    write_dataset(recordings, args, folder, settings, SHARD_BYTES)
+    if isinstance(args, Videos):
+        recordings = read_videos(args)
+    elif isinstance(args, Lerobot):
+        recordings = read_lerobot(args)
+    else:
+        recordings = read_hdf5(args)
+    if not recordings:
+        chosen = f" in --episodes {args.episodes}" if args.episodes else ""
+        raise UserError(f"{args.folder} has no readable episode{chosen}")
+    write_dataset(recordings, args, folder, {"folder": args.folder} | settings, SHARD_BYTES)
 
 
 def make_published(args: Authors, folder: Path, settings: dict[str, Any]) -> None:
@@ -79,28 +95,12 @@ def make_published(args: Authors, folder: Path, settings: dict[str, Any]) -> Non
     import_published(args, folder, settings, SHARD_BYTES)
 
 
-def main(args: Videos | Lerobot | Authors) -> None:
+def summarise(args: Settings | Authors, folder: Path) -> None:
+    """Prints the size of each split, and draws some of its frames."""
     from common.data import Dataset  # only here: they import torch, which no worker needs
     from common.pictures import contact_sheet
 
-    folder = args.data_dir / args.name
-    settings = {name: value for name, value in asdict(args).items() if name not in ("data_dir", "workers", "strength")}
-    if isinstance(args, Authors):
-        settings["renders"] = [*published_columns(args)]
-    else:
-        if args.name in TASKS or args.size % 8:
-            raise UserError("--name must not be a task's, and --size a multiple of 8")
-        sources = [Path(source) for name in ("folder", "masks", "actions") if (source := getattr(args, name, None))]
-        files = [path.stat().st_mtime for source in sources for path in source.rglob("[!.]*") if path.is_file()]
-        settings |= {"files": len(files), "newest": int(max(files, default=0))}
-    made = json.loads((folder / "meta.json").read_text()) if (folder / "meta.json").exists() else {}
-    if not made and any(folder.glob("*/*.h5")):
-        raise UserError(f"{folder} holds files of an earlier version; delete it, or take another --name")
-    if made:  # what else it says follows from the settings
-        keep_settings(folder / "meta.json", made | settings, f"Repeat them, take another --name, or delete {folder}.")
-    if not made or len([*folder.glob("*/?????.h5")]) < sum(made["shards"].values()):
-        (make_published if isinstance(args, Authors) else make)(args, folder, made | settings)
-    renders = json.loads((folder / "meta.json").read_text())["renders"]
+    renders = resume.read_meta(folder)["renders"]
     for split in SPLITS:
         data, *others = [Dataset(args.data_dir, args.name, split, render=render) for render in renders]
         if isinstance(args, Authors) and split == "train":
@@ -109,5 +109,28 @@ def main(args: Videos | Lerobot | Authors) -> None:
         print(f"{data.folder}: {len(data.transitions):,} transitions in {len(data.episode_start) - 1:,} episodes")
 
 
+def main(args: Source) -> None:
+    if isinstance(args, Legacy):
+        legacy.convert(args)
+        return
+    folder = args.data_dir / args.name
+    settings = {name: value for name, value in asdict(args).items() if name not in ("data_dir", "workers", "strength")}
+    meta = resume.read_meta(folder)
+    if isinstance(args, Authors):
+        settings = meta | settings | {"renders": [*published_columns(args)]}
+        if meta:
+            keep_settings(folder / "meta.json", settings, resume.advice(folder))
+        if not resume.is_complete(folder, meta):
+            make_published(args, folder, settings)
+    else:
+        if args.name in TASKS:
+            raise UserError(f"--name must not be a task's, as {args.name} is")
+        args.check()
+        settings |= resume.describe_sources(settings, args.data_dir)
+        if resume.must_restart(folder, meta, settings) or not resume.is_complete(folder, meta):
+            make(args, folder, settings)
+    summarise(args, folder)
+
+
 if __name__ == "__main__":
-    main(tyro.cli(Videos | Lerobot | Authors, description=__doc__))
+    main(tyro.cli(Source, description=__doc__))

@@ -7,19 +7,26 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import heapq
 import math
 import re
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from decimal import Decimal
 from pathlib import Path
 
 import av
 import numpy as np
+from av.video.reformatter import VideoReformatter
 from PIL import Image, ImageOps, ImageSequence
 
 from common.cli import UserError
 
 IMAGES = {".jpg", ".jpeg", ".png", ".bmp", ".webp"}
 VIDEOS = {".mp4", ".avi", ".mov", ".mkv", ".webm", ".gif"}
+OTHER_IMAGES = {".tif", ".tiff", ".ppm", ".pgm"}  # next to IMAGES, these are usually depth maps
+OTHER_VIDEOS = {".m4v", ".mpg", ".mpeg", ".ts", ".mts", ".m2ts", ".flv", ".wmv", ".ogv", ".3gp"}  # for imports only
+MAX_REORDER = 16  # frames by which H.264 and HEVC may store a frame out of display order
 SAME_TIME = 0.002  # seconds; files round the times of their frames, to milliseconds for example
 
 
@@ -41,9 +48,26 @@ def natural_order(path: Path) -> list[str | int]:
     return [int(part) if part.isdecimal() else part for part in re.split(r"(\d+)", path.stem)]
 
 
+def in_frame_order(paths: list[Path]) -> list[Path]:
+    """Natural order, but with timestamps compared as decimals: 7.125 comes before 7.25."""
+    fractions = [digits for path in paths for digits in re.findall(r"\d\.(\d+)(?!\.?\d)", path.stem)]
+    long = [digits for digits in fractions if len(digits) > 1]
+    # No float is printed as 1.10, and no counter as 1.05: in take1.9, take1.10 the dot separates two integers.
+    if any(digits.endswith("0") for digits in long) and not any(digits.startswith("0") for digits in long):
+        return sorted(paths, key=natural_order)
+
+    def key(path: Path) -> list[str | Decimal]:
+        parts = re.split(r"(\d+\.\d+(?!\.?\d)|\d+)", path.stem)
+        return [Decimal(part) if place % 2 else part for place, part in enumerate(parts)]
+
+    return sorted(paths, key=key)
+
+
 def image_files(folder: Path) -> list[Path]:
-    """The images in a folder, in natural order. Hidden files are not taken: macOS leaves some beside each image."""
-    return sorted((path for path in folder.glob("[!.]*") if path.suffix.lower() in IMAGES), key=natural_order)
+    """The images in a folder, in frame order. Hidden files are not taken: macOS leaves some beside each image."""
+    visible = sorted(folder.glob("[!.]*"), key=str)
+    images = [path for path in visible if path.suffix.lower() in IMAGES]
+    return in_frame_order(images or [path for path in visible if path.suffix.lower() in OTHER_IMAGES])
 
 
 def clips(folder: Path) -> list[Path]:
@@ -61,14 +85,19 @@ def clips(folder: Path) -> list[Path]:
 def read_image(path: Path) -> np.ndarray:
     """uint8 (H, W, 3), upright as the camera noted it."""
     with naming(path), Image.open(path) as file:
-        image = ImageOps.exif_transpose(file)
-        if image.mode.startswith("I;16"):  # Pillow would cut 16 bits to 255, not scale them
-            image = Image.fromarray((np.asarray(image) >> 8).astype(np.uint8))
-        return np.asarray(image.convert("RGB"))
+        return as_rgb(ImageOps.exif_transpose(file))
+
+
+def as_rgb(image: Image.Image) -> np.ndarray:
+    if image.mode == "F":
+        raise ValueError("its pixels are floats; save it with 8 or 16 bits")
+    if image.mode.startswith("I"):  # Pillow would cut 16 bits to 255, not scale them
+        image = Image.fromarray((np.asarray(image) >> 8).astype(np.uint8))
+    return np.asarray(image.convert("RGB"))
 
 
 def read_mask(path: Path) -> np.ndarray:
-    """bool (H, W): the agent is wherever the image is not black. So all objects of a DAVIS annotation are."""
+    """bool (H, W) wherever the image is not black. `importers.masks` also reads all other kinds of masks."""
     with naming(path), Image.open(path) as file:
         image = ImageOps.exif_transpose(file)
         values = np.asarray(image.convert("RGB") if image.mode in ("P", "RGBA") else image)
@@ -119,13 +148,30 @@ def frames(clip: Path, times: Iterable[float] | None = None) -> Iterator[np.ndar
         yield read()
 
 
+def distinct_frames(video: Path, times: np.ndarray, strict: bool = False) -> Iterator[np.ndarray]:
+    """The frames at ascending `times`. Unlike `frames` it repeats none, however close their times are.
+
+    strict: also refuse frames whose damage the decoder has concealed.
+    """
+    decoded = decode_video(video, times[0])
+    reformatter = VideoReformatter()  # setting one up takes longer than converting a small frame
+    for wanted in times:
+        seconds, frame = next((moment for moment in decoded if moment[0] > wanted - 1e-6), (math.inf, None))
+        if frame is None or seconds > wanted + SAME_TIME or (strict and frame.is_corrupt):
+            raise UserError(f"{video} has no intact frame at {wanted:.3f} seconds; copy it again, or save it as mp4")
+        yield np.rot90(reformatter.reformat(frame, format="rgb24").to_ndarray(), frame.rotation // 90)
+
+
 def frame_times(clip: Path) -> np.ndarray:
     """When each frame is shown, float64 (N,) in seconds, without decoding a video; in folders the images' numbers."""
     if clip.is_dir() or clip.suffix.lower() == ".gif":
         return np.array([seconds for seconds, _ in decode(clip)])
     with open_video(clip) as (container, stream):
         packets = (packet for packet in container.demux(stream) if packet.size and not packet.is_discard)
-        times = sorted(float(packet.pts * stream.time_base) for packet in packets)
+        stamps = [packet.pts for packet in packets]
+        if None in stamps:
+            raise ValueError("its frames have no timestamps; convert it to mp4")
+        times = sorted(float(stamp * stream.time_base) for stamp in stamps)
         if not times:
             raise ValueError("it has no frames")
         return np.array(times)
@@ -146,11 +192,27 @@ def decode(clip: Path, start: float = 0) -> Iterator[tuple[float, Callable[[], n
                 yield seconds, functools.partial(np.asarray, image.convert("RGB"))
                 seconds += (image.info.get("duration") or 100) / 1000  # as browsers take one that has none
     else:
-        with open_video(clip) as (container, stream):
-            if start > 1:  # a second earlier: fragmented files are entered by the times of decoding, not of display
-                container.seek(int((start - 1) / stream.time_base), stream=stream)
-            for frame in container.decode(stream):
-                yield frame.time, functools.partial(upright, frame)
+        for seconds, frame in decode_video(clip, start):
+            yield seconds, functools.partial(upright, frame)
+
+
+def decode_video(path: Path, start: float) -> Iterator[tuple[float, av.VideoFrame]]:
+    """Times and frames in display order, from a keyframe before `start`."""
+    with open_video(path) as (container, stream):
+        # AVI stores no display times. With B-frames the decoder's order is right, but its times are permuted.
+        window = MAX_REORDER if container.format.name == "avi" else 0
+        # Fragmented files are entered by the times of decoding, not of display, hence the margin.
+        margin = max(1, window / float(stream.average_rate or 1))
+        if start > margin and container.format.name not in ("mpeg", "mpegts"):  # these have no index of keyframes
+            container.seek(int((start - margin) / stream.time_base), stream=stream)
+        times: list[float] = []
+        waiting: deque[av.VideoFrame] = deque()
+        for frame in container.decode(stream):
+            heapq.heappush(times, frame.time)
+            waiting.append(frame)
+            if len(waiting) > window:
+                yield heapq.heappop(times), waiting.popleft()
+        yield from zip(sorted(times), waiting)
 
 
 def upright(frame: av.VideoFrame) -> np.ndarray:
@@ -164,7 +226,7 @@ def open_video(path: Path) -> Iterator[tuple[av.container.InputContainer, av.Vid
         if stream is None:
             raise ValueError("it holds no video")
         # Decoding would just end early. Only mp4, mov and avi say where their frames are.
-        if any(entry.pos + entry.size > container.size for entry in stream.index_entries):
+        if any(entry.pos + entry.size > container.size for entry in stream.index_entries[-MAX_REORDER:]):
             raise ValueError("it is cut off")
         stream.thread_type, stream.codec_context.thread_count = "AUTO", 4  # not a thread per core in every process
         yield container, stream

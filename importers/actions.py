@@ -16,7 +16,9 @@ from importers.tables import Table, column_name, is_number, read_table
 SUFFIXES = (".npy", ".csv", ".tsv", ".txt")
 INDEX = re.compile(r"|unnamed_0|i|id|idx|index|(frame|row|sample|step|time_?step)s?_?(id|idx|index|no|nr|num|number)?")
 TIME = re.compile(r"(t|ts|(\w+_)?(time|timestamps?|stamp)|elapsed|secs?|seconds|ms)(_([mun]?s|m?secs?|seconds))?")
-OTHER = re.compile(r"episode(_id|_index)?|task_index|date|datetime|file_?(name)?|image|path|reward|done")
+OTHER = re.compile(
+    r"episode(_id|_index)?|task_index|date|datetime|file_?(name)?|image|path|reward|done|notes?|comments?"
+)
 NOT_ACTIONS = re.compile("|".join(pattern.pattern for pattern in (INDEX, TIME, OTHER)))
 DATE_OR_FILE = re.compile(r"\d{4}-\d\d-\d\d|\d:\d\d|\.(png|jpe?g)$")
 CHOOSE = "--action-columns selects the actions"
@@ -162,6 +164,8 @@ def action_columns(table: Table, times: np.ndarray | None, notes: list[str]) -> 
             is_action = False
         elif DATE_OR_FILE.search(cell):
             is_action = False
+        elif name and all(table.cells(row)[column][:1].isalpha() for row in (0, -1)) and not is_number(cell):
+            raise table.error(0, f"column {name} holds text; {CHOOSE}")
         else:
             is_leading = not chosen and column < min(2, table.width - 1)
             is_action = not (is_leading and is_index_or_time(table, column, times, notes))

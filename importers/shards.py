@@ -1,71 +1,65 @@
-"""Distributes episodes over shards, and writes them."""
+"""Decodes episodes into a shard, a few frames at a time: memory does not depend on how long an episode is."""
 
 from __future__ import annotations
 
 import itertools
-import math
+from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
+import h5py
 import numpy as np
-import pandas as pd
 
 from common import media
-from common.cli import UserError, atomic_path, in_processes, write_arrays, write_json
-from importers.recordings import SPLITS, Recording, Settings, as_categories, cut, normalise_actions
+from common.cli import UserError, atomic_path
+from importers.masks import open_masks, same_aspect
+from importers.recordings import Recording, Settings, decoded
+
+BUFFER_BYTES = 16_000_000
+
+
+def shard_rows(episodes: list[Recording], args: Settings) -> Iterator[dict[str, np.ndarray]]:
+    """For each frame its row of the observations, and of the masks if there are any."""
+    for _, group in itertools.groupby(episodes, lambda episode: (episode.clip, episode.name)):
+        parts = list(group)  # of one recording, decoded in one pass
+        times = np.concatenate([part.times for part in parts])
+        numbers = np.concatenate([part.frames for part in parts])
+        whole = replace(parts[0], times=times, frames=numbers, action=np.empty((len(times), 0)))
+        masks = (whole.mask_reader or open_masks(whole.masks)).read(numbers) if whole.masks else None
+        for frame in decoded(whole):
+            row = {"video/observation": media.as_square(frame, args.size, args.fit)}
+            if masks:
+                mask = next(masks)
+                check_mask_shape(whole, mask, frame)
+                row["video/mask"] = np.packbits(media.as_square(mask, args.size, args.fit))
+            yield row
+
+
+def check_mask_shape(recording: Recording, mask: np.ndarray, frame: np.ndarray) -> None:
+    if not same_aspect(mask.shape, frame.shape):
+        raise UserError(f"{recording.masks}: masks of {mask.shape} pixels for frames of {frame.shape[:2]}")
 
 
 def make_shard(path: Path, episodes: list[Recording], args: Settings) -> None:
-    """Decodes and writes some episodes."""
+    """Decodes and writes some episodes. The arrays are contiguous, so that `common.data` can map them."""
     starts = np.cumsum([0, *(len(episode.times) for episode in episodes)])
-    arrays = {"video/observation": np.empty((starts[-1], args.size, args.size, 3), np.uint8), "episode_start": starts}
-    if episodes[0].action.shape[1]:
-        arrays["action"] = np.concatenate([episode.action for episode in episodes]).astype(np.float32)
-        arrays["action"][starts[1:] - 1] = np.nan
-    if episodes[0].masks:
-        arrays["video/mask"] = np.empty((starts[-1], args.size**2 // 8), np.uint8)
-    row = 0
-    for (clip, masks), parts in itertools.groupby(episodes, lambda episode: (episode.clip, episode.masks)):
-        parts = list(parts)
-        times = np.concatenate([part.times for part in parts])
-        frames = np.concatenate([part.frames for part in parts])
-        read_mask = media.open_masks(masks)[1] if masks else None
-        for frame, picture in zip(frames, media.frames(clip, frames if clip.is_dir() else times)):
-            arrays["video/observation"][row] = media.as_square(picture, args.size, args.fit)
-            if read_mask:
-                mask = read_mask(frame)
-                if mask.shape != picture.shape[:2]:
-                    raise UserError(f"{masks}: masks of {mask.shape} pixels for frames of {picture.shape[:2]}")
-                arrays["video/mask"][row] = np.packbits(media.as_square(mask, args.size, args.fit))
-            row += 1
-    write_arrays(path, arrays)
+    rows = shard_rows(episodes, args)
+    buffer_frames = max(1, BUFFER_BYTES // (3 * args.size**2))
+    with atomic_path(path) as temporary, h5py.File(temporary, "w") as file:
+        for start in range(0, starts[-1], buffer_frames):
+            buffer = [next(rows) for _ in range(min(buffer_frames, starts[-1] - start))]
+            for name, first in buffer[0].items():
+                array = file.require_dataset(name, (starts[-1], *first.shape), np.uint8)
+                array[start : start + len(buffer)] = np.stack([row[name] for row in buffer])
+        file["episode_start"] = starts
+        if episodes[0].action.shape[1]:
+            action = np.concatenate([episode.action for episode in episodes], dtype=np.float32)
+            action[starts[1:] - 1] = np.nan
+            file["action"] = action
 
 
-def write_dataset(
-    recordings: list[Recording], args: Any, folder: Path, settings: dict[str, Any], shard_bytes: float
-) -> None:
-    """Plans all files, and writes those that are missing."""
-    as_categories(recordings)
-    episodes = [episode for recording in recordings for episode in cut(recording, args)]
-    first_test = len(episodes) - max(2 if len(episodes) > 9 else 1, len(episodes) // 10)  # shares compare two
-    for number, episode in enumerate(episodes):
-        episode.split = episode.split or SPLITS[number >= first_test]
-    if {episode.split for episode in episodes} != {*SPLITS}:
-        found = f"{len(episodes)} episodes in its videos and folders of images"
-        raise UserError(f"{args.folder}: {found}, but each split needs one; --clip-seconds makes more")
-
-    settings = settings | {"renders": ["video"], "image_size": args.size, "shards": {}} | normalise_actions(episodes)
-    jobs, rows = [], []
-    for split in SPLITS:
-        chosen = [episode for episode in episodes if episode.split == split]
-        rows += [(split, number, one.name, one.times[0], len(one.times)) for number, one in enumerate(chosen)]
-        size = sum(len(episode.times) for episode in chosen) * args.size**2 * 3
-        parts = np.array_split(np.arange(len(chosen)), min(len(chosen), math.ceil(size / shard_bytes)))
-        settings["shards"][split] = len(parts)
-        for shard, part in enumerate(parts):
-            jobs.append((folder / split / f"{shard:05d}.h5", [chosen[number] for number in part], args))
-    write_json(folder / "meta.json", settings)
-    table = pd.DataFrame(rows, columns=["split", "episode", "recording", "start_seconds", "frames"])
-    with atomic_path(folder / "episodes.csv") as path:
-        table.to_csv(path, index=False)
-    in_processes(make_shard, [job for job in jobs if not job[0].exists()], args.workers, args.name)
+def starts_with(path: Path, episodes: list[Recording], args: Settings) -> bool:
+    """Whether the first frames and masks of a stored shard are those that `make_shard` would write now."""
+    with media.naming(path), h5py.File(path) as file:
+        rows = enumerate(itertools.islice(shard_rows(episodes, args), 32))
+        return all(np.array_equal(file[name][number], row[name]) for number, row in rows for name in row)

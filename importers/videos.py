@@ -2,74 +2,140 @@
 
 from __future__ import annotations
 
+import os
+from collections import defaultdict
+from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from typing import Literal
 
 import numpy as np
-import pandas as pd
 import tyro
 from tqdm import tqdm
 
 from common import media
 from common.cli import UserError
+from importers import actions, masks
+from importers.folders import Clip, find_clips, report_unused
 from importers.recordings import SPLITS, Recording, Settings
 
 
 @dataclass(frozen=True, kw_only=True)
 class Videos(Settings):
-    """A folder of recordings: videos (mp4, avi, mov, mkv, webm, gif) or folders of images."""
+    """A folder of recordings: videos (mp4, avi, mov, mkv, webm, gif ...) or folders of images."""
 
     folder: tyro.conf.Positional[Path]
     """folder of the videos"""
+    camera: str | None = None
+    """with several cameras: a part of the paths to import, such as color_0; wildcards are allowed"""
     masks: Path | None = None
-    """folder with masks under the same names: for clip.mp4 a folder clip of images, in which the agent is what is not
-    black, or clip.npy (frames, height, width)"""
+    """folder of masks, named as the recordings: for clip.mp4 a folder clip of images, clip.npy or clip.npz"""
+    mask_labels: tuple[str, ...] | None = None
+    """labels (3), or colors (255,0,0), that are the agent; None: everything but the background"""
     actions: Path | None = None
-    """folder with actions under the same names: for clip.mp4 clip.npy or clip.csv (numbers only, no header), a row for
-    each frame; the last one may be missing. One column of integers is taken as categories"""
+    """folder of actions, named as the recordings: for clip.mp4 clip.npy, .csv, .tsv or .txt, with a row for each frame;
+    the last row is optional. A single column of integers is taken as categories"""
+    action_columns: tuple[str, ...] | None = None
+    """names, or numbers from 0, of the columns that are actions; None: all but index and time columns"""
+    action_header: Literal["yes", "no"] | None = None
+    """whether a first row of numbers, such as 0,1,2, is a header; None: inferred"""
 
 
 def beside(folder: Path | None, clip: Path, root: Path, suffixes: tuple[str, ...]) -> Path | None:
     """What belongs to a clip: it lies in another folder under the same name."""
-    if folder is None:
-        return None
-    name = folder / (clip if clip.is_dir() else clip.with_suffix("")).relative_to(root)
-    for path in (name.with_name(name.name + suffix) for suffix in suffixes):
-        if path.exists():
-            return path
-    raise UserError(f"{name}{' or '.join(suffixes)} is missing, which belongs to {clip}")
+    return None if folder is None else companion(folder, clip, root, suffixes)
 
 
-def read_actions(path: Path) -> np.ndarray:
-    """(rows, A), integers if the file has no other numbers."""
-    with media.naming(path):
-        table = pd.DataFrame(np.load(path)) if path.suffix == ".npy" else pd.read_csv(path, header=None)
-        return table.apply(pd.to_numeric).to_numpy()  # which refuses words, such as a header
+def companion(folder: Path, clip: Path, root: Path, suffixes: tuple[str, ...]) -> Path:
+    """The masks or actions of a clip. Those of take0/colors may also be named take0."""
+    name = (clip if clip.is_dir() else clip.with_suffix("")).relative_to(root)
+    parents = [parent for parent in name.parents[:-1] if parent.name not in SPLITS]
+    for candidate in (name, *parents):
+        for path in (folder / f"{candidate}{suffix}" for suffix in suffixes):
+            if path.exists() and (candidate == name or path.is_file() or media.image_files(path)):
+                return path
+    raise UserError(f"{folder / name}{' or '.join(suffixes[:2])} is missing, which belongs to {clip}")
+
+
+def read_images(folder: Path, names: list[str], numbers: np.ndarray) -> Iterator[np.ndarray]:
+    return (media.read_image(folder / names[number]) for number in numbers)
+
+
+def as_recording(clip: Clip, split: str | None, args: Videos) -> Recording:
+    times = np.arange(len(clip.images)) / (args.fps or 1) if clip.images else media.frame_times(clip.path)
+    return Recording(
+        clip.path,
+        name=str(clip.path.relative_to(args.folder)),
+        times=times,
+        frames=np.arange(len(times)),
+        action=np.empty((len(times), 0)),
+        split=split,
+        read_frames=partial(read_images, clip.path, clip.images) if clip.images else None,
+    )
+
+
+def add_masks(recordings: list[Recording], folder: Path, args: Videos) -> set[str]:
+    """Finds and checks the masks of each recording. Returns the absolute paths of their files."""
+    readers = []
+    for recording in tqdm(recordings, "looking at masks"):
+        frames = len(recording.times)
+        recording.masks = companion(folder, recording.clip, args.folder, masks.SUFFIXES)
+        reader = masks.open_masks(recording.masks, frames, args.mask_labels or (), args.camera)
+        if reader.files.count != frames:
+            raise UserError(
+                f"{recording.clip} has {frames} frames, but {reader.files.count} masks in {recording.masks}"
+            )
+        recording.mask_reader = reader
+        readers.append(reader)
+    masks.report(folder, readers)
+    return {os.path.abspath(path) for reader in readers for path in reader.files.paths()}
+
+
+def add_actions(recordings: list[Recording], folder: Path, args: Videos) -> set[str]:
+    """The same for actions."""
+    paths = [companion(folder, recording.clip, args.folder, actions.SUFFIXES) for recording in recordings]
+    header = None if args.action_header is None else args.action_header == "yes"
+    headerless = any(map(actions.starts_with_data, paths))
+    notes = defaultdict(list)
+    orders: dict[frozenset[str], list[str]] = {}
+    for recording, path in zip(recordings, paths):
+        times = recording.times if args.fps or not recording.clip.is_dir() else None
+        read = actions.load_actions(path, len(recording.times), times, args.action_columns or (), header, headerless)
+        recording.action = read.values
+        width = read.values.shape[1]
+        if width != recordings[0].action.shape[1]:
+            raise UserError(f"{path} has {width} action columns, but {paths[0]} has {recordings[0].action.shape[1]}")
+        if read.names:  # the first table with these names sets their order
+            order = orders.setdefault(frozenset(read.names), read.names)
+            if order != read.names:
+                recording.action = read.values[:, [read.names.index(name) for name in order]]
+        for note in (f"action columns: {', '.join(order) if read.names else width}", *read.notes):
+            notes[note].append(path)
+    for note, files in notes.items():
+        print(f"{files[0]}{f' and {len(files) - 1} more' if files[1:] else ''}: {note}")
+    return {os.path.abspath(path) for path in paths}
 
 
 def read_videos(args: Videos) -> list[Recording]:
-    folders = [args.folder / split for split in SPLITS]
-    split_by_folder = all(folder.is_dir() for folder in folders)
-    clips = [clip for folder in (folders if split_by_folder else [args.folder]) for clip in media.clips(folder)]
-    recordings, has_agent = [], False
-    for clip in tqdm(clips, "looking at clips"):
-        times = media.frame_times(clip)
-        if masks := beside(args.masks, clip, args.folder, ("", ".npy")):
-            count, read_mask = media.open_masks(masks)
-            if count != len(times):
-                raise UserError(f"{clip} has {len(times)} frames, but {count} masks in {masks}")
-            has_agent = has_agent or any(read_mask(number).any() for number in range(count))
-        actions = beside(args.actions, clip, args.folder, (".npy", ".csv"))
-        recording = Recording(
-            clip,
-            name=str(clip.relative_to(args.folder)),
-            times=times / (args.fps or 1) if clip.is_dir() else times,
-            frames=np.arange(len(times)),
-            action=read_actions(actions) if actions else np.empty((len(times), 0)),
-            masks=masks,
-            split=clip.parent.name if split_by_folder else None,
-        )
-        recordings.append(recording)
-    if args.masks and not has_agent:
-        raise UserError(f"{args.masks}: all masks are empty; the agent is what is not black")
+    if (args.mask_labels and not args.masks) or (args.action_columns and not args.actions):
+        raise UserError("--mask-labels needs --masks, and --action-columns needs --actions")
+    has_splits = all((args.folder / split).is_dir() for split in SPLITS)
+    if has_splits and args.test is not None:
+        raise UserError(f"{args.folder} is already split into train and test; leave out --test")
+    companions = [folder for folder in (args.masks, args.actions) if folder]
+    excluded = {folder.resolve() for folder in companions}
+    recordings = []
+    used = set()
+    for split in SPLITS if has_splits else (None,):
+        clips = find_clips(args.folder / (split or ""), args.camera, excluded)
+        chosen = args.episode_range()
+        for clip in tqdm(clips[chosen.start : chosen.stop], "looking at clips"):
+            recordings.append(as_recording(clip, split, args))
+            used |= {os.path.abspath(clip.path / name) for name in clip.images or [""]}
+    if args.masks and recordings:
+        used |= add_masks(recordings, args.masks, args)
+    if args.actions:
+        used |= add_actions(recordings, args.actions, args)
+    report_unused([args.folder, *companions], used)
     return recordings

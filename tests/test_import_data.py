@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Any
 
 import av
+import import_inputs
 import numpy as np
 import pandas as pd
 import planted
 import pytest
 import torch
-import tyro
 from PIL import Image
 
 import export_latents
@@ -53,8 +53,7 @@ def write_video(path: Path, numbers: Any, rate: int = 10, times: Any = None, **o
 
 
 def run(data_dir: Path, kind: str, source: Any, *words: Any) -> None:
-    words = [kind, source, "--name", "own", "--size", 16, "--workers", 1, *words, "--data-dir", data_dir]
-    import_data.main(tyro.cli(import_data.Videos | import_data.Lerobot, args=[*map(str, words)]))
+    import_inputs.run(data_dir, kind, source, "--size", 16, *words)
 
 
 def found(data_dir: Path) -> dict[tuple[str, float], dict[str, Any]]:
@@ -213,7 +212,8 @@ def write(content: Any) -> Callable[[Path], None]:
         ("in/b.mp4", lambda path: write_video(path, range(9), rate=2), "2 frames per second, fewer than --fps 5"),
         ("actions/b.npy", write(np.zeros((5, 2))), "5 rows of actions"),
         ("actions/b.npy", write(np.full((9, 2), np.nan)), "not finite"),
-        ("actions/b.csv", write(b"left,right\n" + b"0.5,1.5\n" * 9), "Unable to parse string"),
+        ("actions/b.csv", write(b"x,hand\n" + b"0.5,open\n" * 9), "line 2: column hand holds text"),
+        ("actions/b.npy", write(np.zeros((9, 3))), r"b\.npy has 3 action columns"),
         ("actions/c.npy", write(np.zeros((9, 2))), r"b\.npy or \.csv is missing"),
         ("masks/b.npy", write(np.ones((5, 24, 32))), "9 frames, but 5 masks"),
         ("masks/b.npy", write(np.zeros((9, 24, 32))), "all masks are empty"),

@@ -1,0 +1,183 @@
+"""Turns recordings into a dataset: plans episodes, splits and shards, then writes the shards that are missing."""
+
+from __future__ import annotations
+
+import copy
+import csv
+import io
+import math
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from tqdm import tqdm
+
+from common.cli import UserError, atomic_path, in_processes, write_json
+from importers import resume
+from importers.recordings import (
+    SPLITS,
+    Recording,
+    Settings,
+    as_categories,
+    assign_splits,
+    cut,
+    decoded,
+    normalise_actions,
+    with_same_action_width,
+)
+from importers.shards import check_mask_shape, make_shard, starts_with
+
+
+@dataclass
+class Plan:
+    meta: dict[str, Any]
+    shards: dict[Path, list[Recording]]
+    listing: bytes  # episodes.csv
+
+
+def make_episodes(recordings: list[Recording], args: Settings, source: str) -> list[Recording]:
+    recordings = [copy.copy(recording) for recording in recordings]  # `as_categories` replaces their actions
+    as_categories(recordings)
+    episodes = []
+    for recording in recordings:
+        parts = cut(recording, args)
+        if not parts:
+            print(f"left out: {recording.name}: it gives no episode of two or more frames")
+        episodes += parts
+    assign_splits(episodes, args.test)
+    if missing := sorted({*SPLITS} - {episode.split for episode in episodes}):
+        if len(episodes) == 1 and not episodes[0].skip_if_broken:
+            raise UserError(
+                f"{source}: 1 episodes in its videos and folders of images, but each split needs one; "
+                "--clip-seconds makes more"
+            )
+        raise UserError(f"{source} has {len(episodes)} usable episodes, which leaves none for the {missing[0]} split")
+    return episodes
+
+
+def make_plan(
+    episodes: list[Recording], args: Settings, folder: Path, settings: dict[str, Any], shard_bytes: float
+) -> Plan:
+    meta: dict[str, Any] = settings | {"renders": ["video"], "image_size": args.size, "shards": {}}
+    meta |= normalise_actions(episodes)
+    shards = {}
+    listing = io.StringIO()
+    table = csv.writer(listing, lineterminator="\n")
+    table.writerow(["split", "episode", "recording", "start_seconds", "frames"])
+    for split in SPLITS:
+        chosen = [episode for episode in episodes if episode.split == split]
+        table.writerows((split, n, one.name, float(one.times[0]), len(one.times)) for n, one in enumerate(chosen))
+        size = sum(len(episode.times) for episode in chosen) * args.size**2 * 3
+        parts = np.array_split(np.arange(len(chosen)), min(len(chosen), math.ceil(size / shard_bytes)))
+        meta["shards"][split] = len(parts)
+        for shard, part in enumerate(parts):
+            shards[folder / split / f"{shard:05d}.h5"] = [chosen[number] for number in part]
+    return Plan(meta, shards, listing.getvalue().encode(errors="replace"))
+
+
+def check_disk_space(plan: Plan, folder: Path, size: int) -> None:
+    episodes = [episode for path, shard in plan.shards.items() if not path.exists() for episode in shard]
+    needed = sum(len(one.times) * size**2 * (3 + bool(one.masks) / 8) + 4 * one.action.size for one in episodes)
+    free = shutil.disk_usage(next(path for path in (folder, *folder.parents) if path.exists())).free
+    if needed > free:
+        raise UserError(
+            f"{folder} needs {needed / 1e9:,.1f} GB, but {free / 1e9:,.1f} GB are free; "
+            "lower --size or --fps, or take another --data-dir"
+        )
+
+
+def source_shapes(episodes: list[Recording]) -> list[tuple[int, ...]]:
+    """Height and width of the source frames, to check later masks against. Also checks those given now."""
+    shapes = set()
+    for episode in {episode.clip: episode for episode in reversed(episodes)}.values():
+        frame = next(decoded(episode))
+        shapes.add(frame.shape[:2])
+        if episode.mask_reader:
+            check_mask_shape(episode, next(episode.mask_reader.read([0])), frame)
+    return sorted(shapes)
+
+
+def has_same_episodes(plan: Plan, folder: Path, meta: dict[str, Any]) -> bool:
+    listing = folder / "episodes.csv"
+    return meta.get("shards") == plan.meta["shards"] and (not listing.exists() or listing.read_bytes() == plan.listing)
+
+
+def has_same_content(plan: Plan, meta: dict[str, Any], args: Settings) -> bool:
+    """An earlier version may have read the same files differently; its shards must not be mixed with new ones."""
+    if meta["action_dim"] != plan.meta["action_dim"]:
+        return False
+    if not all(np.allclose(meta[name], plan.meta[name]) for name in ("action_low", "action_high")):
+        return False
+    return all(starts_with(path, episodes, args) for path, episodes in plan.shards.items() if path.exists())
+
+
+def import_episodes(episodes: list[Recording], args: Settings, folder: Path, plan: Plan, restart: bool) -> None:
+    meta = resume.read_meta(folder)
+    same_episodes = has_same_episodes(plan, folder, meta)
+    can_resume = not restart and same_episodes and has_same_content(plan, meta, args)
+    if not can_resume:
+        if resume.is_in_use(folder, meta) and not (restart and same_episodes):
+            raise UserError(f"{folder}: its input is now read differently. Take another --name, or delete {folder}.")
+        plan.meta["source_shapes"] = source_shapes(episodes)
+        if stale := resume.written_shards(folder, meta):
+            print(f"{folder}: its shards no longer match the input, and are written again")
+        for path in stale:
+            path.unlink()
+        write_json(folder / "meta.json", plan.meta)
+    with atomic_path(folder / "episodes.csv") as temporary:
+        temporary.write_bytes(plan.listing)
+
+    jobs = [(path, shard, args) for path, shard in plan.shards.items() if not path.exists()]
+    if args.workers > 1:
+        in_processes(make_shard, jobs, args.workers, args.name)
+    else:
+        for job in tqdm(jobs, args.name, unit="file"):
+            make_shard(*job)
+
+
+def find_undecodable(recordings: list[Recording], workers: int) -> dict[str, str]:
+    """Decodes the recordings that may be skipped, and returns the errors by name."""
+
+    def first_error(recording: Recording) -> str | None:
+        try:
+            for _ in decoded(recording):
+                pass
+        except UserError as error:
+            return str(error)
+        return None
+
+    candidates = [recording for recording in recordings if recording.skip_if_broken]
+    with ThreadPoolExecutor(workers) as pool:
+        return {one.name: error for one, error in zip(candidates, pool.map(first_error, candidates)) if error}
+
+
+def write_dataset(
+    recordings: list[Recording], args: Settings, folder: Path, settings: dict[str, Any], shard_bytes: float
+) -> None:
+    """Writes or resumes a dataset.
+
+    Damage inside a video only shows when it is decoded. Checking first would double the time of every import, so the
+    check runs after a failure, and the import starts again without the damaged episodes.
+    """
+    meta = resume.read_meta(folder)
+    restart = resume.must_restart(folder, meta, settings)
+    undecodable = {} if restart else meta.get("undecodable", {})
+    recordings = with_same_action_width(recordings)
+    while True:
+        for name, error in undecodable.items():
+            print(f"left out: {name}: {error}")
+        recordings = [recording for recording in recordings if recording.name not in undecodable]
+        episodes = make_episodes(recordings, args, settings["folder"])
+        plan = make_plan(episodes, args, folder, settings | {"undecodable": undecodable}, shard_bytes)
+        check_disk_space(plan, folder, args.size)
+        try:
+            import_episodes(episodes, args, folder, plan, restart)
+            return
+        except UserError:
+            damaged = find_undecodable(recordings, args.workers)
+            if not damaged:
+                raise
+            undecodable = undecodable | damaged

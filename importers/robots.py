@@ -1,0 +1,57 @@
+"""What the readers of robot datasets share: the choice of camera and actions, and encoded frames."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import numpy as np
+from PIL import Image
+from tqdm import tqdm
+
+from common import media
+from common.cli import UserError
+
+
+def choose_camera(source: str | Path, cameras: Sequence[str], wanted: str | None) -> str:
+    if not cameras:
+        raise UserError(f"{source} holds no camera images")
+    if wanted in cameras:
+        return str(wanted)
+    matching = [camera for camera in cameras if wanted is None or camera.endswith((f".{wanted}", f"/{wanted}"))]
+    if len(matching) != 1:
+        raise UserError(f"{source}: --camera is one of {list(cameras)}")
+    return matching[0]
+
+
+def choose_actions(source: str | Path, features: Sequence[str], wanted: str) -> list[str]:
+    """The features to concatenate. `wanted` lists them with commas; action also stands for action.arm, action.hand."""
+    if wanted == "none":
+        return []
+    chosen = []
+    for name in map(str.strip, wanted.split(",")):
+        exact = [each for each in (name, f"{name}s") if each in features]
+        parts = [each for each in features if each.startswith((f"{name}.", f"{name}s.", f"{name}/", f"{name}s/"))]
+        if not exact and not parts:
+            raise UserError(f"{source} has no {name}; --action is none, or some of {list(features)} joined by commas")
+        chosen += exact[:1] or parts
+    unused = [name for name in features if "action" in name and name not in chosen]
+    print(f"actions: {', '.join(chosen)}" + (f"; --action can add {', '.join(unused)}" if unused else ""))
+    return chosen
+
+
+def decode_image(data: bytes) -> np.ndarray:
+    with Image.open(io.BytesIO(data)) as image:
+        return media.as_rgb(image)
+
+
+@contextlib.contextmanager
+def skipping(path: Path, name: str = "") -> Iterator[None]:
+    """Lists a file or an episode as left out if reading it fails in any way."""
+    try:
+        with media.naming(path):
+            yield
+    except UserError as error:
+        tqdm.write(f"left out: {name}: {error}" if name else f"left out: {error}")
