@@ -1,6 +1,7 @@
 """What README and docs tell to type is understood, and what they link to is there."""
 
 import importlib
+import itertools
 import re
 import shlex
 from pathlib import Path
@@ -16,22 +17,30 @@ PAGES = [ROOT / "README.md", *(ROOT / "docs").glob("*.md")]
 COMMANDS = {
     line.replace("soft.py", "masklam.py").replace("mine.py", "masklam.py")
     for page in PAGES
-    for line in re.findall(r"^python (\w+\.py.*)", page.read_text().replace("\\\n", ""), re.MULTILINE)
+    for line in re.findall(
+        r"^(?:\w+=\S+ )*python ((?:\w+\.py|-m ).*)", page.read_text().replace("\\\n", ""), re.MULTILINE
+    )
 }
 
 
 @pytest.mark.parametrize("command", sorted(COMMANDS))
 def test_command_is_understood(command):
     script, *words = shlex.split(command, comments=True)
-    module = importlib.import_module(script.removesuffix(".py"))
+    name = words.pop(0) if script == "-m" else script.removesuffix(".py")
+    if name in ("pip", "venv", "pytest"):
+        return
+    words = list(itertools.takewhile(lambda word: word not in (">", "|", "&", "&&"), words))
+    module = importlib.import_module(name)
     if script == "import_data.py":
-        tyro.cli(module.Videos | module.Lerobot | module.Authors, args=words)
+        tyro.cli(module.Source, args=words)
     elif script == "reproduce.py":  # flags that it does not know go to the method scripts
         tyro.cli(module.Args, args=words, return_unknown_args=True)
     elif hasattr(module, "defaults"):
         tyro.cli(module.Args, args=words, default=module.defaults(*env_and_quick(words, module.Args.env)))
-    else:
+    elif hasattr(module, "Args"):
         tyro.cli(module.Args, args=words)
+    else:
+        assert not words, f"{name} has no Args"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
@@ -40,3 +49,16 @@ def test_links_lead_somewhere(page):
         assert (page.parent / link).exists(), link
     for record in re.findall(r"\w+_cpu\.json", page.read_text()):
         assert (ROOT / "benchmarks/results" / record).exists(), record
+
+
+def anchors(page: Path) -> set[str]:
+    """Those that GitHub gives to the headings of a page."""
+    text = re.sub(r"^```.*?^```", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
+    headings = re.findall(r"^#+ (.+)", text, re.MULTILINE)
+    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_anchors_name_a_heading(page):
+    links = re.findall(r"\]\((?!http)([^)#]*\.md)?#([^)]+)\)", page.read_text())
+    assert not [f"{file}#{name}" for file, name in links if name not in anchors(page.parent / (file or page.name))]
