@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import functools
 import itertools
-import json
 import mmap
 import resource
 from collections import deque
@@ -32,8 +31,8 @@ import h5py
 import numpy as np
 import torch
 
-from common.cli import UserError
-from common.tasks import get_task
+from common import advice
+from common.cli import UserError, read_json
 
 Batch = dict[str, torch.Tensor]
 THREADS = 8  # that read batches ahead of the one that is needed; each waits for the disk alone
@@ -66,6 +65,7 @@ class Dataset:
 
     mask_source: gt (the agent) or object for the simulator's masks, the name of others, or several joined by +.
     quick: only for the command that a message proposes, if the set is not there.
+    actions: whether to load them into `rows`.
     """
 
     def __init__(
@@ -77,15 +77,13 @@ class Dataset:
         render: str = "distractor",
         mask_source: str = "gt",
         quick: bool = False,
+        actions: bool = True,
     ) -> None:
         self.env, self.split, self.mask_source, self.folder = env, split, mask_source, Path(data_dir, env, split)
         meta = self.folder.parent / "meta.json"
         if not meta.exists():
-            task = get_task(env)  # UserError with what there is
-            options = " --quick --backgrounds synthetic" if quick else ""  # the quick start's, which needs no download
-            command = f"python make_dataset.py --env {task.name} --data-dir {data_dir}{options}"
-            raise UserError(f"{meta.parent}: no data set, or one of an earlier version; make it: {command}")
-        self.meta: dict[str, Any] = json.loads(meta.read_text())
+            raise UserError(advice.no_dataset(meta.parent, quick))
+        self.meta: dict[str, Any] = read_json(meta)
         self.render = "video" if self.meta["renders"] == ["video"] else render
         if self.render not in self.meta["renders"]:
             raise UserError(f"{meta.parent} has no {render} frames, only {' and '.join(self.meta['renders'])}")
@@ -95,7 +93,7 @@ class Dataset:
         own = {"gt": "mask", "object": "object"}  # arrays that the shards themselves may have
         masks = [(own.get(name, "mask"), self.shards if name in own else self.open_files(f".{name}")) for name in names]
         for name in set(names) - {*own}:  # how they were made is part of what a run depends on
-            self.meta[f"{name} masks"] = json.loads((meta.parent / f"{name}.json").read_text())
+            self.meta[f"{name} masks"] = read_json(meta.parent / f"{name}.json")
         self.has_masks = all(f"{self.render}/{kind}" in files[0] for kind, files in masks)
         # Where windows come from: for each field the names of arrays and their files, of masks the union. `agent` is
         # for metrics: the simulator's masks wherever there are any, whatever the method trains on.
@@ -105,21 +103,35 @@ class Dataset:
         self.shard_start = np.cumsum([0, *shard_frames])
         starts = [start + shard["episode_start"][:-1] for start, shard in zip(self.shard_start, self.shards)]
         self.episode_start = np.concatenate([*starts, self.shard_start[-1:]])
-        self.transitions = np.delete(np.arange(self.shard_start[-1]), self.episode_start[1:] - 1)
         # What batches may hold beside frames and masks: a row for each frame, in memory.
         self.rows: dict[str, np.ndarray] = {}
-        if self.meta["action_dim"]:
+        if actions and self.meta["action_dim"]:
             self.rows["action"] = self.load("action").clip(-1, 1)  # as the environments do
         self.offset = 1  # k of the windows for which `batch` is given none; a method may change it
+
+    @functools.cached_property
+    def transitions(self) -> np.ndarray:
+        """All frames that have a next one."""
+        return np.delete(np.arange(self.shard_start[-1]), self.episode_start[1:] - 1)
 
     def open_files(self, kind: str) -> list[dict[str, np.ndarray]]:
         """The files of all shards (kind "") or those beside them, such as ".sam". UserError if some are missing."""
         paths = [self.folder / f"{shard:05d}{kind}.h5" for shard in range(self.meta["shards"][self.split])]
         if missing := [path for path in paths if not path.exists()]:
-            masks = f"make_masks.py --env {self.env} --data-dir {self.folder.parents[1]} --name {kind[1:]}"
-            advice = f"run {masks if kind else 'the command that began the set'}"
-            raise UserError(f"{missing[0]} and {len(missing) - 1} more of {len(paths)} files are missing; {advice}")
+            if kind and not any(self.folder.parent.glob(f"*/[0-9]*{kind}.h5")):
+                raise UserError(f"{self.folder.parent} has no {kind[1:]} masks; {self.mask_advice(kind[1:])}")
+            begun = f"these masks ({self.folder.parent / kind[1:]}.json has its settings)" if kind else "the dataset"
+            raise UserError(
+                f"{missing[0]} and {len(missing) - 1} more of {len(paths)} files are missing; "
+                f"to resume, run the command that began {begun}"
+            )
         return [open_arrays(path) for path in paths]
+
+    def mask_advice(self, name: str) -> str:
+        """The commands that make masks of this name for all splits, and about how long they take."""
+        frames = np.mean([shard["episode_start"][-1] for shard in self.shards]) * sum(self.meta["shards"].values())
+        needs_box = f"{self.render}/mask" not in self.shards[0]
+        return advice.make_masks(self.folder.parent, name, self.render, int(frames), self.image_size, needs_box)
 
     def load(self, name: str) -> np.ndarray:
         """A small array as a whole, (T, ...)."""
@@ -184,9 +196,11 @@ def open_split(args: Any, split: str, fields: Iterable[str]) -> Dataset:
     render = "distractor" if args.distractors else "clean"
     dataset = Dataset(args.data_dir, args.env, split, render=render, mask_source=args.mask_source, quick=args.quick)
     if "masks" in fields and not dataset.has_masks:
+        name = f"sam-{render}" if "sam" in args.mask_source.split("+") else "sam"  # those are of the other render
+        exists = (dataset.folder / f"00000.{name}.h5").exists()
         raise UserError(
-            f"{dataset.folder} has no {args.mask_source} masks; python make_masks.py --env {args.env} --data-dir "
-            f"{args.data_dir} --name sam makes some, then add --mask-source sam"
+            f"{dataset.folder} has no {args.mask_source} masks of the {dataset.render} frames. "
+            f"For SAM's, add --mask-source {name}" + ("" if exists else f" and {dataset.mask_advice(name)}")
         )
     return dataset
 

@@ -335,6 +335,13 @@ class DMWEnv(DistractingEnv):
             models[MASK] = self.model
         return models
 
+    def body_mask(self, names: tuple[str, ...]) -> np.ndarray:
+        """The visible pixels of these bodies in the current state, bool (H, W); needs `masks`."""
+        wanted = np.isin(np.arange(self.model.nbody), [self.model.body(name).id for name in names])
+        self._offscreen.gl.make_current()
+        segments, objects = self._offscreen.draw_segments()
+        return self._belong(objects, wanted)[segments[:, ::-1]]
+
     def _render(self) -> dict[str, np.ndarray]:
         # Meta-World's camera hangs upside down. Its picture is turned by 180 degrees: the rows are already the other
         # way round as OpenGL gives them.

@@ -7,7 +7,7 @@ of it. Here frame t of all episodes is one batch, and what the tracker can no lo
 
 from __future__ import annotations
 
-from pathlib import Path
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import numpy as np
@@ -16,47 +16,17 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 from tqdm import tqdm
 
-from common.cli import UserError
+from segmentation.weights import MODEL as MODEL
+from segmentation.weights import load_predictor as load_predictor
 
-MODEL = "facebook/sam2.1-hiera-tiny"  # on the Hugging Face hub; the small, base-plus and large ones work too
 MEAN, STD = (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)  # of the pictures that SAM 2.1 was trained on
-
-
-def load_predictor(checkpoint: Path | None, resolution: int, device: torch.device) -> nn.Module:
-    """The package's SAM2VideoPredictor, which sees frames at `resolution` pixels (a multiple of 32).
-
-    checkpoint: a file of weights; None: downloaded, or as it was downloaded before.
-    """
-    try:
-        from sam2.build_sam import HF_MODEL_ID_TO_FILENAMES, build_sam2_video_predictor
-    except ImportError as error:
-        command = "SAM2_BUILD_CUDA=0 pip install --no-build-isolation -r requirements-sam.txt"
-        raise UserError(f"SAM 2.1 needs the sam2 package ({error}); install it: {command}") from error
-    config, file_name = HF_MODEL_ID_TO_FILENAMES[MODEL]
-    if checkpoint is None:
-        from huggingface_hub import hf_hub_download
-
-        try:
-            checkpoint = Path(hf_hub_download(MODEL, file_name))
-        except Exception as error:  # those of the hub's client and of what it connects with have no common class
-            raise UserError(
-                f"{file_name} cannot be downloaded ({type(error).__name__}); on another machine, get it from "
-                f"https://huggingface.co/{MODEL}, and add --checkpoint {file_name}"
-            ) from error
-    size = [f"++model.image_size={resolution}"]
-    predictor = build_sam2_video_predictor(config, device=device, hydra_overrides_extra=size)
-    try:
-        predictor.load_state_dict(torch.load(checkpoint, map_location="cpu", weights_only=True)["model"])
-    except Exception as error:  # another model's weights, or no weights at all
-        raise UserError(f"{checkpoint} does not hold the weights of {MODEL}; its file is {file_name}") from error
-    return predictor
 
 
 class Tracker:
     """Follows an object in each of several videos, frame by frame, from a box around it in the first one.
 
     Args:
-        boxes: x0, y0, x1, y1 in pixels of the frames, (B, 4).
+        boxes: x0, y0, x1, y1 in pixels of the frames, (B, 4); or (B, K, 4) for the union of K objects in each video.
         size: height and width of the frames.
         num_frames: length of the videos. Below 16 frames, the reach of the tracker's memory, it scales time by it.
     """
@@ -65,10 +35,11 @@ class Tracker:
         self.predictor, self.size, self.num_frames, self.frame = predictor, size, num_frames, 0
         self.memory: dict[str, dict[int, dict[str, Any]]] = {"cond_frame_outputs": {}, "non_cond_frame_outputs": {}}
         corners = torch.tensor(boxes, dtype=torch.float32).view(-1, 2, 2) * (predictor.image_size / size)
+        self.objects = len(corners) // len(boxes)
         labels = torch.tensor([2, 3], dtype=torch.int32)  # SAM's for a box's first and second corner
         self.prompt = {
             "point_coords": corners.to(predictor.device),
-            "point_labels": labels.expand(len(boxes), 2).to(predictor.device),
+            "point_labels": labels.expand(len(corners), 2).to(predictor.device),
         }
         self.mean, self.std = (torch.tensor(each, device=predictor.device).view(3, 1, 1) for each in (MEAN, STD))
 
@@ -87,6 +58,9 @@ class Tracker:
         with torch.autocast(predictor.device.type, torch.bfloat16, enabled=predictor.device.type == "cuda"):
             features = predictor.forward_image(self.prepare(frames))
             _, vision, positions, sizes = predictor._prepare_backbone_features(features)
+            if self.objects > 1:  # the objects of a video share its image features
+                vision = [level.repeat_interleave(self.objects, dim=1) for level in vision]
+                positions = [level.repeat_interleave(self.objects, dim=1) for level in positions]
             found = predictor.track_step(
                 frame_idx=t,
                 is_init_cond_frame=t == 0,
@@ -109,16 +83,24 @@ class Tracker:
             recent[old] = {"obj_ptr": recent[old]["obj_ptr"]}
         recent.pop(t + 1 - predictor.max_obj_ptrs_in_encoder, None)
         self.frame += 1
-        return F.interpolate(found["pred_masks"].float(), (self.size, self.size), mode="bilinear")[:, 0]
+        logits = F.interpolate(found["pred_masks"].float(), (self.size, self.size), mode="bilinear")
+        return logits.view(-1, self.objects, self.size, self.size).amax(1)
 
 
-def segment(predictor: nn.Module, episodes: list[np.ndarray], boxes: np.ndarray, side_by_side: int) -> np.ndarray:
+def segment(
+    predictor: nn.Module,
+    episodes: list[np.ndarray],
+    boxes: np.ndarray | Sequence[np.ndarray],
+    side_by_side: int,
+    advance: Callable[[int], object] | None = None,
+) -> np.ndarray:
     """Masks of what is in its box in the first frame of each episode, bit-packed uint8 (T, H*W/8), one after the other.
 
     Args:
         episodes: uint8 (L, H, W, 3) each.
-        boxes: x0, y0, x1, y1 in pixels, (episodes, 4).
+        boxes: x0, y0, x1, y1 in pixels for each episode, (4,); or (K, 4) for the union of K objects.
         side_by_side: episodes in a batch.
+        advance: gets the number of frames that each step has finished; None: a progress bar shows them.
     """
     # Episodes of similar length, as a batch takes as long as its longest one. Short ones alone, see Tracker.
     order = sorted(range(len(episodes)), key=lambda episode: len(episodes[episode]))
@@ -129,10 +111,13 @@ def segment(predictor: nn.Module, episodes: list[np.ndarray], boxes: np.ndarray,
 
     size = episodes[0].shape[1]
     masks = [np.empty((len(frames), size**2 // 8), np.uint8) for frames in episodes]
-    with tqdm(total=sum(map(len, episodes)), unit="frame", leave=False) as progress:
+    with tqdm(total=sum(map(len, episodes)), unit="frame", leave=False, disable=advance is not None) as progress:
         for group in groups:
             longest = len(episodes[group[-1]])
-            tracker = Tracker(predictor, boxes[group], size, longest)
+            # An episode with fewer boxes than the others repeats its own, which leaves their union as it is.
+            objects = max(np.size(boxes[episode]) // 4 for episode in group)
+            prompts = np.stack([np.resize(boxes[episode], (objects, 4)) for episode in group])
+            tracker = Tracker(predictor, prompts, size, longest)
             for t in range(longest):
                 # An episode that has ended repeats its last frame.
                 frames = np.stack([episodes[episode][min(t, len(episodes[episode]) - 1)] for episode in group])
@@ -141,5 +126,5 @@ def segment(predictor: nn.Module, episodes: list[np.ndarray], boxes: np.ndarray,
                 for episode, mask in zip(group, packed):
                     if t < len(masks[episode]):
                         masks[episode][t] = mask
-                        progress.update()
+                (advance or progress.update)(sum(t < len(masks[episode]) for episode in group))
     return np.concatenate(masks)

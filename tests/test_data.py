@@ -73,7 +73,7 @@ def test_missing_data_is_one_line(data_dir, tmp_path):
         Dataset(tmp_path, "push", "train", quick=True)
     with pytest.raises(UserError, match="did you mean cheetah-run"):
         Dataset(tmp_path, "cheeta-run", "train")
-    with pytest.raises(UserError, match=r"00000.sam.h5 .*make_masks.py --env planted --data-dir .* --name sam"):
+    with pytest.raises(UserError, match=r"has no sam masks; .*make_masks.py --env planted --data-dir .* --distill"):
         Dataset(data_dir, "planted", "train", mask_source="sam")
     cut = tmp_path / "planted" / "train" / "00000.h5"
     cut.parent.mkdir(parents=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -121,7 +122,7 @@ def test_frames_are_resized_as_the_package_resizes_them(checkpoint):
 def test_weights_that_cannot_be_had_end_in_one_line(tmp_path, monkeypatch):
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", True)
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path))
-    with pytest.raises(UserError, match=r"get it from https://\S+, and add --checkpoint sam2.1_hiera_tiny.pt"):
+    with pytest.raises(UserError, match=r"get it from https://\S+, and add --checkpoint model.safetensors"):
         sam.load_predictor(None, SIZE, CPU)
     torch.save({"model": {"other": torch.zeros(1)}}, tmp_path / "other.pt")
     with pytest.raises(UserError, match=r"other.pt does not hold the weights of .*; its file is sam2.1_hiera_tiny.pt"):
@@ -153,6 +154,7 @@ def test_a_killed_run_goes_on_to_the_same_bytes(checkpoint, tmp_path, capsys):
     assert finished[0].stat().st_mtime_ns == written  # it is not made again
     assert "worst episode" in capsys.readouterr().out
     make_masks.main(replace(args, data_dir=other))
+    assert re.search(r"Tracking 16 frames will take .* With --distill", capsys.readouterr().out)
     masks = sorted(path.relative_to(one) for path in one.rglob("0*.sam.h5"))
     assert len(masks) == 3 and all((one / path).read_bytes() == (other / path).read_bytes() for path in masks)
     assert (one / "cheetah-run/sam.png").exists()

@@ -1,0 +1,92 @@
+"""SAM's labels for the student: a few frames from each of a few train episodes, kept on disk episode by episode."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+from tqdm import tqdm
+
+from common import sam
+from common.cli import UserError, write_arrays
+from common.data import Dataset, open_arrays
+from common.masks import unpack_masks
+from segmentation.weights import MODEL, load_predictor
+
+HELD_OUT_EVERY = 7  # of the labelled episodes, every seventh only measures the student
+LABELS = 112  # default number of labelled frames
+MIN_FRAMES, MAX_FRAMES = 4, 24  # default per episode
+
+
+@dataclass(frozen=True)
+class Labels:
+    frames: Tensor  # uint8 (N, H, W, 3)
+    masks: Tensor  # bool (N, H, W)
+    held_out: Tensor  # bool (N,)
+
+
+def choose_frames(dataset: Dataset, episodes: int, frames: int | None) -> dict[int, np.ndarray]:
+    """The frames to label, by episode: the first, which the prompt is for, and one from each of several equal parts.
+
+    SAM's memory copes with the jumps between them. frames: per episode; None: more if there are few episodes.
+    """
+    available = len(dataset.episode_start) - 1
+    episodes = min(episodes, available)
+    frames = frames or int(np.clip(math.ceil(LABELS / episodes), MIN_FRAMES, MAX_FRAMES))
+    chosen = {}
+    for episode in np.linspace(0, available - 1, episodes).round().astype(int).tolist():
+        start, end = dataset.episode_start[episode : episode + 2]
+        # A phase of its own, or scripted demonstrations would all be labelled in the same few poses.
+        phase = np.random.default_rng(episode).random()
+        offsets = (np.arange(frames - 1) + phase) * (end - start - 1) / max(frames - 1, 1)
+        chosen[episode] = start + np.unique([0, *np.ceil(offsets).astype(int)])
+    return chosen
+
+
+@dataclass
+class Teacher:
+    """SAM 2.1, loaded when it is first needed, and the folder that keeps its labels."""
+
+    checkpoint: Path | None
+    resolution: int
+    device: torch.device
+    folder: Path
+
+    @functools.cached_property
+    def predictor(self) -> nn.Module:
+        return load_predictor(self.checkpoint, self.resolution, self.device)
+
+    def path(self, clip: np.ndarray, boxes: np.ndarray) -> Path:
+        """The file of a clip's labels, named after all that they depend on: no other prompt can find it."""
+        settings = f"{MODEL} {self.checkpoint} {self.resolution} {boxes.tolist()}"
+        return self.folder / f"{hashlib.sha256(settings.encode() + clip.tobytes()).hexdigest()[:16]}.h5"
+
+    def label(self, dataset: Dataset, boxes: Sequence[np.ndarray], chosen: dict[int, np.ndarray]) -> Labels:
+        """SAM's masks of the chosen frames. boxes: (K, 4) for each episode of the dataset."""
+        clips = {episode: dataset.read("frames", t[:, None])[:, 0].numpy() for episode, t in chosen.items()}
+        paths = {episode: self.path(clip, boxes[episode]) for episode, clip in clips.items()}
+        if missing := [episode for episode in clips if not paths[episode].exists()]:
+            predictor = self.predictor  # before the bar, so that an error stands alone
+            total = sum(len(clips[episode]) for episode in missing)
+            with tqdm(desc=f"SAM labels {dataset.render}", total=total, unit="frame") as progress:
+                for episode in missing:
+                    masks = sam.segment(predictor, [clips[episode]], [boxes[episode]], 1, progress.update)
+                    write_arrays(paths[episode], {"mask": masks})
+        packed = np.concatenate([open_arrays(path)["mask"] for path in paths.values()])
+        is_held_out = np.arange(len(clips)) % HELD_OUT_EVERY == 1  # from the second: a single episode has to teach
+        labels = Labels(
+            frames=torch.from_numpy(np.concatenate(list(clips.values()))),
+            masks=unpack_masks(torch.from_numpy(packed), dataset.image_size)[:, 0] > 0,
+            held_out=torch.from_numpy(is_held_out.repeat([len(clip) for clip in clips.values()])),
+        )
+        taught = labels.masks[~labels.held_out]
+        if taught.all() or not taught.any():
+            raise UserError(f"{dataset.folder}: SAM's labels are all empty or all full; check it with --show-boxes")
+        return labels
