@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# All that needs a GPU, in ten minutes, also on a machine without a network: benchmarks/gpu.sh run [OUT_DIR]
+# All that needs a GPU, within 45 minutes, also on a machine without a network: benchmarks/gpu.sh run [OUT_DIR]
 #
-# Renders a small data set of cheetah-run, measures the speed of every method at the paper's size, and trains LAPO and
-# MaskLAM on a short schedule. OUT_DIR (runs/gpu) gets a log, the records and pictures. A step that fails is noted, and
-# the others go on.
+# Renders a small dataset of cheetah-run, makes masks by tracking and by distillation, and for each of the five methods
+# measures the speed at the paper's size and trains all stages on a short schedule. RAFT and DINOv2 have random weights,
+# so of LAOF and LAPO-Slots only speed and memory mean anything. OUT_DIR (runs/gpu) gets a log, the records and figures.
+# A step that fails is noted, the others go on, and the exit code is 1.
 #
-# .gpu_bundle/ may hold what the machine lacks: packages (*.tgz), gl/ (OpenGL's dispatch libraries), DAVIS/, experts/.
-# Without it requirements.txt must be installed, and backgrounds are synthetic.
+# .gpu_bundle/ may hold what the machine lacks: packages (*.tgz), gl/ (OpenGL's dispatch libraries), DAVIS/, experts/,
+# and SAM's model.safetensors. Without it the project must be installed, backgrounds are synthetic and SAM is downloaded.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 [ "${1:-}" = run ] || { echo "usage: benchmarks/gpu.sh run [OUT_DIR]" >&2; exit 1; }
@@ -28,20 +29,49 @@ if [ -d "$bundle" ]; then
     data=(--davis-dir "$bundle/DAVIS" --expert-dir "$bundle/experts") clips=(--clips-dir "$bundle/DAVIS")
 fi
 
+sam=()
+if [ -f "$bundle/model.safetensors" ]; then sam=(--checkpoint "$bundle/model.safetensors"); fi
+
+failed=0
 # step NAME SECONDS COMMAND...
 step() {
     local name=$1 limit=$2 start=$SECONDS status=0
     shift 2
     timeout --kill-after=10 "$limit" "$@" >>"$out/log" 2>&1 || status=$?
     echo "$name: exit code $status after $((SECONDS - start)) s" | tee -a "$out/steps"
+    [ "$status" = 0 ] || failed=1
 }
 
-step data 100 "$python" make_dataset.py --train-transitions 40000 --test-transitions 4000 --shard-transitions 2000 \
-    --episode-length 500 --renders distractor --data-dir "$work/data" "${data[@]}"
-speed=("$python" -m benchmarks.speed --data-dir "$work/data")
-step speed 150 "${speed[@]}" --methods lapo masklam --out "$out/speed.json"
-step speed_labels 90 "${speed[@]}" --methods laom_labels --out "$out/speed_labels.json" --lam-labels 10000
-for method in masklam lapo; do
-    step "$method" 110 "$python" "$method.py" --data-dir "$work/data" --runs-dir "$out" --variant gpu --num-labels 10000 \
-        --lam-updates 500 --policy-updates 300 --decoder-updates 1000 --eval-episodes 16 --eval-steps 300 "${clips[@]}"
+"$python" -c 'from common.device import describe, get_device; print(describe(get_device("cuda")))' | tee -a "$out/steps"
+
+render=("$python" make_dataset.py --renders distractor "${data[@]}")
+step data 100 "${render[@]}" --data-dir "$work/data" \
+    --train-transitions 40000 --test-transitions 4000 --shard-transitions 2000 --episode-length 500
+# Tracking every frame is slow, so it gets a smaller dataset.
+step data_small 60 "${render[@]}" --data-dir "$work/small" \
+    --train-transitions 800 --test-transitions 800 --episode-length 100
+step masks_tracked 150 "$python" make_masks.py --data-dir "$work/small" --name tracked "${sam[@]}"
+step masks_distilled 240 "$python" make_masks.py --data-dir "$work/data" --name distilled --distill "${sam[@]}"
+cp "$work"/small/*/tracked*.{json,png} "$work"/data/*/distilled*.{json,png} "$out" || failed=1
+
+step raft 60 "$python" -c 'import sys, torch, torchvision
+torch.save(torchvision.models.optical_flow.raft_large().state_dict(), sys.argv[1])' "$work/raft.pth"
+
+for method in masklam lapo laom_labels laof lapo_slots; do
+    case $method in
+    laom_labels) flags=(--lam-labels 10000) ;;
+    laof) flags=(--raft-checkpoint "$work/raft.pth") ;;
+    lapo_slots) flags=(--lam-labels 2000 --slots-updates 30 --dino-weights random) ;;
+    *) flags=() ;;
+    esac
+    case $method in
+    masklam | lapo) limit=120 updates=500 ;;
+    *) limit=240 updates=60 ;;
+    esac
+    step "speed_$method" "$limit" "$python" -m benchmarks.speed --data-dir "$work/data" --methods "$method" \
+        --updates "$updates" --out "$out/speed_$method.json" "${flags[@]}"
+    step "$method" "$limit" "$python" "$method.py" --data-dir "$work/data" --runs-dir "$out" --variant gpu \
+        --num-labels 10000 --lam-updates "$updates" --policy-updates "$updates" --decoder-updates 1000 \
+        --probe-size 1000 --eval-episodes 20 --eval-steps 300 --capture-video "${clips[@]}" "${flags[@]}"
 done
+exit "$failed"

@@ -23,15 +23,20 @@ import numpy as np
 import torch
 import tyro
 from PIL import Image
-from test_methods import ROOT, SCRIPTS, TINY
+from tiny_runs import BASELINES, SCRIPTS, TINY
 from torchvision.models.optical_flow import raft_small
 
+ROOT = Path(__file__).parents[1]
+DISTILL = "--distill --render distractor --resolution 256 --label-episodes 7 --label-frames 2 --student-updates 60"
 SIZES = "--train-transitions 400 --test-transitions 80 --shard-transitions 80 --episode-length 40"
-COMMANDS = {
-    "make_dataset": f"--env cheetah-run --quick --backgrounds synthetic {SIZES}",
-    "make_masks": "--env cheetah-run --name mine --import masks",
-    "import_data": "videos videos --name own --size 32 --clip-seconds 8",
-} | {script: f"--env cheetah-run --variant x {TINY} {flags}" for script, flags in SCRIPTS.items()}
+COMMANDS = {  # what follows python -m
+    "make_dataset": f"make_dataset --quick --backgrounds synthetic --action-noise 0.1 {SIZES}",
+    "make_masks": "make_masks --name mine --import masks",
+    "distill": f"make_masks {DISTILL}",
+    "import_data": "import_data videos videos --name own --size 32 --clip-seconds 8",
+    **{script: f"{script} --variant x {TINY} {flags}" for script, flags in SCRIPTS.items()},
+    **{script: f"{script} --variant x {flags}" for script, flags in BASELINES.items()},
+}
 
 
 @dataclass
@@ -39,7 +44,7 @@ class Args:
     kills: int = 10
     """of each script, before it may end"""
     scripts: tuple[str, ...] = tuple(COMMANDS)
-    """without .py"""
+    """without .py; distill is make_masks.py --distill, which downloads SAM's weights"""
     seed: int = 1
     """of the moments"""
 
@@ -74,8 +79,8 @@ def fresh(source: Path, folder: Path, script: str) -> None:
 
 
 def start(script: str, folder: Path) -> subprocess.Popen:
-    command = [sys.executable, ROOT / f"{script}.py", *COMMANDS[script].split()]
-    environment = os.environ | {"OMP_NUM_THREADS": "1"}
+    command = [sys.executable, "-m", *COMMANDS[script].split()]
+    environment = os.environ | {"OMP_NUM_THREADS": "1", "PYTHONPATH": str(ROOT)}
     with open(folder / "log", "a") as log:
         return subprocess.Popen(command, cwd=folder, env=environment, stdout=log, stderr=log)
 
@@ -88,14 +93,41 @@ def content(folder: Path) -> dict[str, object]:
     found: dict[str, object] = {}
     for path in sorted(path for path in folder.rglob("[!.]*") if path.is_file() and path.name != "log"):
         name = str(path.relative_to(folder))
-        if path.suffix == ".pt":
+        if path.suffix == ".pt" and name.startswith("runs/"):
             found |= {f"{name} {key}": tensor.numpy().tobytes() for key, tensor in torch.load(path)["model"].items()}
         elif path.name == "result.json":
             result = json.loads(path.read_text())
-            found[name] = {key: result[key] for key in ("untrained", "trained", "policy-100")}
+            found[name] = {key: value for key, value in result.items() if key != "stages"}
         elif path.name not in ("metrics.jsonl", "curves.png"):  # which have times, and some lines twice
             found[name] = path.read_bytes()
     return found
+
+
+def disturb(script: str, source: Path, folder: Path, kills: int, chance: random.Random) -> set[str]:
+    """Kills a script so often, and returns what differs from an undisturbed run whenever it reaches its end."""
+    fresh(source, folder, script)
+    begin = time.monotonic()
+    assert start(script, folder).wait() == 0, (folder / "log").read_text()
+    seconds = time.monotonic() - begin
+    expected = content(folder)
+    different: set[str] = set()
+    kills_left = kills
+    while kills_left:
+        fresh(source, folder, script)
+        while True:
+            process = start(script, folder)
+            try:
+                process.wait(chance.uniform(0, seconds) if kills_left else None)
+                break
+            except subprocess.TimeoutExpired:
+                process.send_signal(signal.SIGKILL)
+                process.wait()
+                kills_left -= 1
+        assert process.returncode == 0, (folder / "log").read_text()
+        actual = content(folder)
+        different |= {name for name in expected | actual if expected.get(name) != actual.get(name)}
+    print(f"{script}: {kills} kills, {len(expected)} files and tensors, different: {sorted(different)}", flush=True)
+    return different
 
 
 def main(args: Args) -> None:
@@ -104,27 +136,8 @@ def main(args: Args) -> None:
         source = Path(temporary, "source")
         source.mkdir()
         prepare(source)
-        for script in args.scripts:
-            folders = [Path(temporary, script, name) for name in ("undisturbed", "killed")]
-            for folder in folders:
-                fresh(source, folder, script)
-            begin = time.monotonic()
-            assert start(script, folders[0]).wait() == 0, (folders[0] / "log").read_text()
-            seconds, kills = time.monotonic() - begin, 0
-            while kills < args.kills:
-                process = start(script, folders[1])
-                try:
-                    process.wait(chance.uniform(0, seconds))
-                    fresh(source, folders[1], script)  # it has ended before it could be killed
-                except subprocess.TimeoutExpired:
-                    process.send_signal(signal.SIGKILL)
-                    process.wait()
-                    kills += 1
-            assert start(script, folders[1]).wait() == 0, (folders[1] / "log").read_text()
-            expected, found = map(content, folders)
-            different = [name for name in expected | found if expected.get(name) != found.get(name)]
-            print(f"{script}: {kills} kills, {len(expected)} files and tensors, different: {different}")
-            shutil.rmtree(Path(temporary, script))
+        differences = [disturb(script, source, Path(temporary, "work"), args.kills, chance) for script in args.scripts]
+    sys.exit(any(differences))
 
 
 if __name__ == "__main__":
