@@ -207,7 +207,9 @@ def open_split(args: Any, split: str, fields: Iterable[str]) -> Dataset:
 
 def ahead(load: Callable[[int], Batch], numbers: Iterable[int], device: torch.device) -> Iterator[Batch]:
     """`load` of each number, in order, on the device; threads work on the next ones meanwhile."""
-    with ThreadPoolExecutor(THREADS) as pool:
+    # A new thread's current GPU is the first one, and pinning memory would open a context there.
+    select_gpu = torch.cuda.set_device if device.type == "cuda" and device.index else None
+    with ThreadPoolExecutor(THREADS, initializer=select_gpu, initargs=(device,)) as pool:
         jobs = (pool.submit(load, number) for number in numbers)
         waiting = deque(itertools.islice(jobs, 2 * THREADS))
         while waiting:
