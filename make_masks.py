@@ -12,9 +12,8 @@ Your own masks, for --mask-source mine:
 
     python make_masks.py --env cheetah-run --name mine --import DIR
 
-DIR/train/distractor/00000.npy holds those of the first episode, an array (frames, height, width) that is 0 where the
-agent is not; or a folder 00000 has images that are black there. The same for test, and for clean. Of recorded videos
-the folders are DIR/train/video and DIR/test/video.
+DIR/train/distractor/00000.npy, or a folder 00000 of images, holds the masks of the first episode. The same for test,
+and for clean; for recorded videos the folders are DIR/train/video and DIR/test/video. docs/videos.md lists the formats.
 """
 
 from __future__ import annotations
@@ -32,11 +31,13 @@ from typing import Annotated, Any, Literal
 import numpy as np
 import tyro
 
-from common import media, pictures, sam
+from common import pictures, sam
 from common.cli import UserError, keep_settings, read_json, write_json
 from common.data import Dataset
 from common.run import get_device
 from importers.boxes import read_boxes
+from importers.mask_import import from_folder as from_folder
+from importers.mask_import import import_masks
 from segmentation.distill import train_student
 from segmentation.labelling import TrackingProgress, mask_files, missing_frames, with_sam, with_student, write_masks
 from segmentation.preview import show_boxes
@@ -86,6 +87,8 @@ class Args:
     """--distill: seed of the student's training"""
     student: Path | None = None
     """label with this saved student, such as data/cheetah-run/sam.distractor.pt; needs neither SAM nor a box"""
+    mask_labels: tuple[str, ...] | None = None
+    """--import: labels (3), or colors (255,0,0), that are the agent; None: everything but the background"""
 
     @property
     def folder(self) -> Path:
@@ -107,6 +110,8 @@ def check_args(args: Args) -> None:
         raise UserError(f"--name {args.name}: take letters and digits, but not gt, object or meta")
     if args.import_dir and (args.distill or args.student or args.show_boxes):
         raise UserError("--import takes finished masks; leave out --distill, --student and --show-boxes")
+    if args.mask_labels and not args.import_dir:
+        raise UserError("--mask-labels selects from your own masks: it needs --import")
     if args.student and (args.box or args.boxes or args.show_boxes):
         raise UserError("--student needs no prompt; leave out --box, --boxes and --show-boxes")
     for name in DISTILL_SETTINGS:
@@ -168,29 +173,6 @@ def begin(args: Args, renders: Sequence[str], settings: dict[str, Any]) -> None:
         settings = settings | {"render": args.render}
     advice = f"Repeat them to resume, take another --name, or delete {' and '.join(made)}."
     keep_settings(path, settings, advice, defaults={"render": "both", "distilled": False})
-
-
-def from_folder(folder: Path, dataset: Dataset, number: int, render: str) -> np.ndarray:
-    """Takes them from a folder of --import instead."""
-    first, size, masks = dataset.episode_of(dataset.shard_start[number]), dataset.image_size, []
-    lengths = np.diff(dataset.shards[number]["episode_start"]).tolist()
-    for episode, frames in enumerate(lengths, first):
-        path = folder / dataset.split / render / f"{episode:05d}"
-        if path.is_dir():
-            found = np.stack([media.read_mask(image) for image in media.image_files(path)])
-        elif path.with_suffix(".npy").exists():
-            found = np.load(path.with_suffix(".npy")) != 0
-        else:
-            raise UserError(f"neither {path}.npy nor a folder {path} is there")
-        if found.shape != (frames, size, size):
-            raise UserError(f"{path} has masks of shape {found.shape}; the episode's is {(frames, size, size)}")
-        masks.append(np.packbits(found.reshape(frames, -1), axis=1))
-    return np.concatenate(masks)
-
-
-def import_masks(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> None:
-    begin(args, renders, {"import": args.import_dir})
-    write_masks(mask_files(datasets, args.name), renders, partial(from_folder, args.import_dir))
 
 
 def preview(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> None:
@@ -266,7 +248,7 @@ def main(args: Args) -> None:
 
     metrics = {}
     if args.import_dir:
-        import_masks(args, datasets, renders)
+        import_masks(args.import_dir, datasets.values(), renders, args.name, args.mask_labels or ())
     elif args.student:
         apply_student(args, datasets, renders)
     elif args.distill:

@@ -62,7 +62,22 @@ def from_folder(folder: Path, dataset: Dataset, number: int, render: str) -> np.
     return packed(open_shard(folder, dataset, number, render, ()), dataset)
 
 
-def import_masks(folder: Path, datasets: Iterable[Dataset], name: str, labels: Sequence[str] = ()) -> None:
+def earlier_settings(record: Path, settings: dict[str, Any]) -> dict[str, Any]:
+    """How the existing masks were made. UserError unless by the same import: no other masks are ever replaced."""
+    earlier = read_json(record)
+    for key, default in (("import", None), ("render", "both")):
+        if earlier.get(key, default) != settings.get(key, default):
+            raise UserError(
+                f"{record.parent} was begun with other settings: {key} was {earlier.get(key, default)}, is "
+                f"{settings.get(key, default)}. Take another --name, or delete the masks {record.stem}: "
+                f"{record} and {record.parent}/*/*.{record.stem}.h5."
+            )
+    return earlier
+
+
+def import_masks(
+    folder: Path, datasets: Iterable[Dataset], renders: Sequence[str], name: str, labels: Sequence[str] = ()
+) -> None:
     """Writes the mask files that are missing, and replaces those that differ from what `folder` holds now."""
     shards = {
         dataset.folder / f"{number:05d}.{name}.h5": (dataset, number)
@@ -72,21 +87,20 @@ def import_masks(folder: Path, datasets: Iterable[Dataset], name: str, labels: S
     root = next(iter(shards)).parents[1]
     record = root / f"{name}.json"
     written = [path for path in shards if path.exists()]
-    earlier: dict[str, Any] = read_json(record) if written and record.exists() else {"import": str(folder)}
-    if "import" not in earlier or Path(earlier["import"]).resolve() != folder.resolve():
-        raise UserError(
-            f"{root}: the masks {name} were begun with other settings, not from {folder}. "
-            f"Take another --name, or delete {root}/*/*.{name}.h5."
-        )
+    settings: dict[str, Any] = {"import": str(folder)}
+    if len(renders) < len(read_json(root / "meta.json")["renders"]):
+        settings["render"] = renders[0]
+    if record.exists() and (written or any(root.glob(f"{name}.*.pt"))):  # masks, or a student of this name
+        settings = earlier_settings(record, settings)
     if len(written) == len(shards) and not folder.exists():
         print(f"{folder} no longer exists; the masks imported from it are kept")
         return
 
     readers = {
-        path: {render: open_shard(folder, dataset, number, render, labels) for render in dataset.meta["renders"]}
+        path: {render: open_shard(folder, dataset, number, render, labels) for render in renders}
         for path, (dataset, number) in tqdm(shards.items(), "looking at masks", unit="file")
     }
-    report(folder, [reader for renders in readers.values() for shard in renders.values() for reader in shard])
+    report(folder, [reader for by_render in readers.values() for shard in by_render.values() for reader in shard])
 
     def read(path: Path) -> dict[str, np.ndarray]:
         arrays = {f"{render}/mask": packed(shard, shards[path][0]) for render, shard in readers[path].items()}
@@ -99,11 +113,10 @@ def import_masks(folder: Path, datasets: Iterable[Dataset], name: str, labels: S
         return all(np.array_equal(stored[key], masks) for key, masks in read(path).items())
 
     stale = [path for path in written if not is_current(path)]
-    settings = earlier
-    if stale or not written:
-        settings = {"import": earlier["import"], "labels": list(labels)} if labels else {"import": earlier["import"]}
+    if (stale or not written) and list(labels) != settings.get("labels", []):
+        settings["labels"] = list(labels)
     if stale:  # runs record these settings, so none resumes with other masks than it began with
-        settings["revision"] = earlier.get("revision", 0) + 1
+        settings["revision"] = settings.get("revision", 0) + 1
         print(f"{folder} has changed: replacing {len(stale)} of {len(shards)} mask files")
     write_json(record, settings)
     for path in stale:  # all of them first: after a kill, old and new masks must not form a complete set

@@ -154,6 +154,7 @@ def test_killed_in_a_download(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     program = f"""
 import import_data, tyro
 import_data.SHARD_BYTES = 8e6
+import_data.summarise = lambda *_: None  # it would import torch
 import_data.main(tyro.cli(import_data.Authors, args="push --workers 1 --data-dir {Hub.folder}".split()))
 """
     command = [sys.executable, "-c", program]

@@ -46,7 +46,8 @@ def read(path: Path, *labels: str) -> np.ndarray:
 
 def added_later(data_dir: Path, *labels: str) -> np.ndarray:
     """Imports data_dir/import, and returns the masks of the test split."""
-    import_masks(data_dir / "import", [Dataset(data_dir, "own", split) for split in ("train", "test")], "mine", labels)
+    datasets = [Dataset(data_dir, "own", split) for split in ("train", "test")]
+    import_masks(data_dir / "import", datasets, ["video"], "mine", labels)
     dataset = Dataset(data_dir, "own", "test")
     return np.unpackbits(dataset.open_files(".mine")[0]["video/mask"]).reshape(T, dataset.image_size, -1)
 

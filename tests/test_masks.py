@@ -212,3 +212,7 @@ def test_own_masks_are_taken_or_refused(tmp_path, capsys):
     for split in ("train", "test"):
         mine, truth = (masks_of(tmp_path, "cheetah-run", split, source) for source in ("mine", "gt"))
         assert np.array_equal(mine, truth)
+    corrected = np.roll(masks, 3, axis=1)
+    np.save(f"{last}.npy", np.where(corrected, 7, 2 * masks))
+    make_masks.main(replace(args, mask_labels=("7", "255")))
+    assert np.array_equal(masks_of(tmp_path, "cheetah-run", "test", "mine"), corrected)
