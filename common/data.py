@@ -207,6 +207,7 @@ def open_split(args: Any, split: str, fields: Iterable[str]) -> Dataset:
 
 def ahead(load: Callable[[int], Batch], numbers: Iterable[int], device: torch.device) -> Iterator[Batch]:
     """`load` of each number, in order, on the device; threads work on the next ones meanwhile."""
+    device = torch.device(device)  # a name works too
     # A new thread's current GPU is the first one, and pinning memory would open a context there.
     select_gpu = torch.cuda.set_device if device.type == "cuda" and device.index else None
     with ThreadPoolExecutor(THREADS, initializer=select_gpu, initargs=(device,)) as pool:

@@ -160,7 +160,7 @@ def test_nothing_goes_on_with_something_else(simulated, monkeypatch):
     ("flags", "message"),
     [
         ("--num-labels 5000", "not 5,000 to label"),
-        ("--mask-source sam", "make_masks.py --env cheetah-run --data-dir data --name sam"),
+        ("--mask-source sam", "make_masks.py --env cheetah-run --data-dir data --render distractor"),
         ("--env walker-run", "make_dataset.py --env walker-run --data-dir data --quick --backgrounds synthetic"),
     ],
 )
