@@ -17,7 +17,7 @@ SUFFIXES = (".npy", ".csv", ".tsv", ".txt")
 INDEX = re.compile(r"|unnamed_0|i|id|idx|index|(frame|row|sample|step|time_?step)s?_?(id|idx|index|no|nr|num|number)?")
 TIME = re.compile(r"(t|ts|(\w+_)?(time|timestamps?|stamp)|elapsed|secs?|seconds|ms)(_([mun]?s|m?secs?|seconds))?")
 OTHER = re.compile(
-    r"episode(_id|_index)?|task_index|date|datetime|file_?(name)?|image|path|reward|done|notes?|comments?"
+    r"episode(_id|_index)?|task_index|date|datetime|file_?(name)?|image|path|reward|done|(note|comment|remark)s?"
 )
 NOT_ACTIONS = re.compile("|".join(pattern.pattern for pattern in (INDEX, TIME, OTHER)))
 DATE_OR_FILE = re.compile(r"\d{4}-\d\d-\d\d|\d:\d\d|\.(png|jpe?g)$")
