@@ -16,6 +16,7 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 from tqdm import tqdm
 
+from common.device import autocast
 from segmentation.weights import MODEL as MODEL
 from segmentation.weights import load_predictor as load_predictor
 
@@ -55,7 +56,7 @@ class Tracker:
     def step(self, frames: Tensor) -> Tensor:
         """The next frame of every video, uint8 (B, H, W, 3), to logits of the masks, float32 (B, H, W)."""
         predictor, t = self.predictor, self.frame
-        with torch.autocast(predictor.device.type, torch.bfloat16, enabled=predictor.device.type == "cuda"):
+        with autocast(predictor.device):
             features = predictor.forward_image(self.prepare(frames))
             _, vision, positions, sizes = predictor._prepare_backbone_features(features)
             if self.objects > 1:  # the objects of a video share its image features
