@@ -10,10 +10,8 @@ transfer.png and transfer.gif: the latent actions of one episode, applied to ano
 
 from __future__ import annotations
 
-import importlib.util
 import inspect
-import sys
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -26,9 +24,10 @@ from sklearn.decomposition import PCA
 from torch import nn
 
 from common import evaluation, pictures
-from common.cli import UserError, atomic_path, read_json
+from common.cli import UserError, atomic_path
 from common.data import Dataset, open_split, ordered
-from common.run import get_device, read_checkpoint
+from common.loading import load_run
+from common.run import get_device
 
 
 @dataclass
@@ -43,25 +42,6 @@ class Args:
     """folder of the data sets; None: that of the run"""
     device: str = "auto"
     """cuda or cpu; auto takes the GPU if there is one"""
-
-
-def load_run(folder: Path, device: str = "auto") -> tuple[Any, Any, nn.Module, int]:
-    """The script of a run as it was, as a module, the run's arguments, its latent action model and image size."""
-    result = folder / "result.json"
-    if not result.exists() or "trained" not in (found := read_json(result)):
-        raise UserError(f"{folder} is no run with a finished latent action model")
-    spec = importlib.util.spec_from_file_location(found["script"], folder / f"{found['script']}.py")
-    module = sys.modules[found["script"]] = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    values = found["args"] | {"device": device}
-    for field in fields(module.Args):
-        if "Path" in field.type and values.get(field.name):  # which JSON holds as a text
-            values[field.name] = Path(values[field.name])
-    run_args = module.Args(**values)
-    data = read_json(folder / "args.json")
-    model = module.LatentActionModel(run_args, data["data.image_size"], data["data.action_dim"])
-    model.load_state_dict(read_checkpoint(folder / "lam.pt")["model"])
-    return module, run_args, model.eval(), data["data.image_size"]
 
 
 def draw_components(path: Path, z: np.ndarray, episode: np.ndarray, frame: np.ndarray) -> None:

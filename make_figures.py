@@ -31,8 +31,8 @@ from torch import Tensor, nn
 from common import evaluation, pictures
 from common.cli import UserError, atomic_path, read_json
 from common.data import Dataset, open_split, ordered
+from common.loading import load_run
 from common.run import get_device, read_metrics
-from export_latents import load_run
 from reproduce import ABLATIONS, DCS, DMW, METHODS
 
 PAPER = Path(__file__).parent / "benchmarks/paper_numbers.json"

@@ -11,6 +11,7 @@ import multiprocessing
 import os
 import secrets
 import signal
+import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
@@ -24,7 +25,8 @@ from tqdm import tqdm
 ABANDONED = 3600  # seconds after which a temporary file is one that a killed process left
 
 # A rerun goes on from what is saved, so Ctrl-C may end all processes at once, without a traceback of each.
-signal.signal(signal.SIGINT, signal.SIG_DFL)
+if threading.current_thread() is threading.main_thread():
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
 class UserError(SystemExit):

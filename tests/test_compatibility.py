@@ -53,7 +53,6 @@ def workspace(release, tmp_path, monkeypatch) -> None:
         shutil.copytree(release / name, tmp_path / name)
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv(USE_SAVED_SCRIPT, raising=False)
-    monkeypatch.setitem(sys.modules, "masklam", masklam)  # restored afterwards: load_run replaces it
     monkeypatch.setattr(pictures, "save", lambda figure, path: pictures.plt.close(figure))  # rasterising is slow
 
 

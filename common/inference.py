@@ -1,0 +1,158 @@
+"""A trained run in your own program: frames to masks, latent actions and actions. See docs/api.md."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from pathlib import Path
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from common.global_state import keep_global_state
+
+with keep_global_state():
+    from common.cli import UserError, read_json
+    from common.device import get_device
+    from common.loading import load_run, load_weights
+    from segmentation.student import Student, load_student
+
+BATCH_SIZE = 128
+STACK = np.arange(-2, 1)  # the frames that a network sees at time t, relative to t
+
+
+class TrainedRun:
+    """The networks of a run folder. Frames are uint8 RGB (T, H, W, 3), consecutive ones of a single episode.
+
+    num_labels: the label budget whose action decoder is used; None: the largest finished one.
+    segmenter: a file of make_masks.py --distill; None: the one that made the run's masks.
+    """
+
+    @keep_global_state()
+    def __init__(
+        self,
+        folder: str | Path,
+        device: str = "auto",
+        *,
+        num_labels: int | None = None,
+        segmenter: str | Path | None = None,
+    ) -> None:
+        self.folder = Path(folder)
+        self.device = get_device(device)
+        self.script, self.args, model, self.image_size = load_run(self.folder, device)
+        self.model = model.to(self.device)
+        self._settings = read_json(self.folder / "args.json")
+        self._num_labels = num_labels
+        self._segmenter_path = segmenter
+
+    @torch.no_grad()
+    def latent_actions(self, frames: np.ndarray, masks: np.ndarray | None = None) -> np.ndarray:
+        """Float32 (T - 1, d_z), a row per transition. masks: (T, H, W), nonzero on the agent; None: the segmenter's."""
+        frames = self._checked(frames, min_length=2)
+        arrays = {"frames": frames}
+        if self.needs_masks:
+            masks = self.masks(frames) if masks is None else np.asarray(masks)
+            if masks.shape != frames.shape[:3] or masks.dtype.kind not in "biu":
+                expected = f"bool or integer masks of shape {frames.shape[:3]}"
+                raise UserError(f"{self.folder} takes {expected}, not {masks.dtype} {masks.shape}")
+            arrays["masks"] = np.packbits(masks.reshape(len(masks), -1), axis=1)
+
+        t = np.arange(len(frames) - 1)[:, None]
+        index = np.hstack([t + STACK, t + 1])
+        if (offset := getattr(self.args, "offset", 1)) > 1:  # LAPO-Slots compares frames that lie further apart
+            index = np.hstack([index, np.minimum(t + offset, len(frames) - 1) + STACK])
+        latents = []
+        for start in range(0, len(index), BATCH_SIZE):
+            batch = {name: self._windows(array, index[start : start + BATCH_SIZE]) for name, array in arrays.items()}
+            latents.append(self.script.encode(self.model, batch, self.args).float().cpu())
+        return torch.cat(latents).numpy()
+
+    def actions(self, frames: np.ndarray) -> np.ndarray:
+        """The policy's action at each frame, from that frame and the two before it: float32 (T, A) in [-1, 1]."""
+        frames = self._checked(frames)
+        index = np.arange(len(frames))[:, None] + STACK
+        batches = (index[start : start + BATCH_SIZE] for start in range(0, len(index), BATCH_SIZE))
+        return torch.cat([self.act(self._windows(frames, batch)).cpu() for batch in batches]).numpy()
+
+    @torch.no_grad()
+    def act(self, stacks: Tensor) -> Tensor:
+        """Actions (B, A) for a batch of environments, from their last three frames: uint8 (B, 3, H, W, 3)."""
+        stacks = torch.as_tensor(stacks, device=self.device)
+        size = self.image_size
+        if stacks.dtype != torch.uint8 or stacks.shape[1:] != (3, size, size, 3):
+            expected = f"uint8 frame stacks of shape (B, 3, {size}, {size}, 3)"
+            raise UserError(f"{self.folder} takes {expected}, not {stacks.dtype} {tuple(stacks.shape)}")
+        policy, decoder = self._policy_and_decoder
+        return decoder(self.script.predict_latents(policy, stacks)).clamp(-1, 1)
+
+    def masks(self, frames: np.ndarray) -> np.ndarray:
+        """The distilled segmenter's masks of the agent: bool (T, H, W)."""
+        return self._segmenter.segment(self._checked(frames)).numpy()
+
+    @cached_property
+    def needs_masks(self) -> bool:
+        """Whether latent actions need masks. The script's FIELDS do not tell: LAOF has masks for its loss alone."""
+        window = torch.zeros((1, 4, self.image_size, self.image_size, 3), dtype=torch.uint8, device=self.device)
+        try:
+            self.script.model_inputs({"frames": window}, self.args)
+        except KeyError as error:
+            if error.args != ("masks",):
+                raise UserError(f"{self.folder}: its model needs {error}, not only frames and masks") from error
+            return True
+        return False
+
+    @cached_property
+    @keep_global_state()
+    def _policy_and_decoder(self) -> tuple[nn.Module, nn.Module]:
+        action_dim = self._settings["data.action_dim"]
+        if not action_dim:
+            raise UserError(f"{self.folder} has no action decoder, since its dataset has no actions")
+        result = read_json(self.folder / "result.json")
+        budgets = sorted(int(name.removeprefix("policy-")) for name in result if name.startswith("policy-"))
+        if not budgets:
+            raise UserError(f"{self.folder} has no finished policy; run its command again with --stages all")
+        count = budgets[-1] if self._num_labels is None else self._num_labels
+        if count not in budgets:
+            raise UserError(f"{self.folder} has no action decoder for {count} labels, only for {budgets}")
+        policy = self.script.Encoder(3 * len(STACK), self.args.policy_scale, self.image_size, self.args.latent_dim)
+        decoder = self.script.ActionDecoder(self.args.latent_dim, action_dim)
+        load_weights(policy, self.folder / "policy.pt")
+        load_weights(decoder, self.folder / f"decoder-{count}.pt")
+        return policy.to(self.device), decoder.to(self.device)
+
+    @cached_property
+    @keep_global_state()
+    def _segmenter(self) -> Student:
+        path = Path(self._segmenter_path or self._find_segmenter())
+        student = load_student(path, self.device)
+        if student.image_size != self.image_size:
+            raise UserError(f"{path} takes frames of {student.image_size} pixels, {self.folder} of {self.image_size}")
+        return student.frozen()
+
+    def _find_segmenter(self) -> Path:
+        name = self.args.mask_source
+        recipe = self._settings.get(f"data.{name} masks", {})
+        advice = "pass segmenter=FILE to TrainedRun, or masks to latent_actions"
+        if not recipe.get("distilled"):
+            raise UserError(f"{self.folder}: its {name} masks do not come from a distilled segmenter; {advice}")
+        render = "distractor" if self.args.distractors else "clean"
+        if self._settings["data.renders"] == ["video"]:
+            render = "video"
+        path = self.args.data_dir / self.args.env / f"{name}.{render}.pt"
+        if not path.exists():
+            raise UserError(f"{path}, the segmenter of {self.folder}, is missing; {advice}")
+        if read_json(path.with_name(f"{name}.json")) != recipe:
+            raise UserError(f"{path} was made with other settings than the masks of {self.folder}; {advice}")
+        return path
+
+    def _checked(self, frames: np.ndarray, min_length: int = 1) -> np.ndarray:
+        frames = np.asarray(frames)
+        size = self.image_size
+        if frames.dtype != np.uint8 or frames.shape[1:] != (size, size, 3) or len(frames) < min_length:
+            expected = f"uint8 frames of shape (T, {size}, {size}, 3) with T >= {min_length}"
+            raise UserError(f"{self.folder} takes {expected}, not {frames.dtype} {frames.shape}")
+        return frames
+
+    def _windows(self, array: np.ndarray, index: np.ndarray) -> Tensor:
+        """As in training, the first frame stands in for those before the episode."""
+        return torch.from_numpy(array[np.maximum(index, 0)]).to(self.device)
