@@ -1,4 +1,4 @@
-"""Draws how much of the variance of latent actions comes from the background, and how much from the agent.
+"""Draws the background and agent shares of runs, beside the swaps that define them.
 
 python -m benchmarks.teaser docs/shares.png runs/lapo/window-open/quick/seed1 runs/masklam/window-open/quick/seed1
 """

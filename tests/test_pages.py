@@ -1,6 +1,6 @@
 """What README and docs tell to type is understood, and what they link to is there."""
 
-import importlib
+import importlib.util
 import itertools
 import re
 import shlex
@@ -12,10 +12,10 @@ import tyro
 from common.cli import env_and_quick
 
 ROOT = Path(__file__).parents[1]
-PAGES = [ROOT / "README.md", *(ROOT / "docs").glob("*.md")]
-# Copies of masklam.py are named soft.py and mine.py there.
+PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", *(ROOT / "docs").glob("*.md")]
+# A copy of masklam.py is named mine.py there.
 COMMANDS = {
-    line.replace("soft.py", "masklam.py").replace("mine.py", "masklam.py")
+    line.replace("mine.py", "masklam.py")
     for page in PAGES
     for line in re.findall(
         r"^(?:\w+=\S+ )*python ((?:\w+\.py|-m ).*)", page.read_text().replace("\\\n", ""), re.MULTILINE
@@ -30,6 +30,9 @@ def test_command_is_understood(command):
     if name in ("pip", "venv", "pytest"):
         return
     words = list(itertools.takewhile(lambda word: word not in (">", "|", "&", "&&"), words))
+    if name == "benchmarks.teaser":  # takes only paths, and runs when it is imported
+        assert importlib.util.find_spec(name)
+        return
     module = importlib.import_module(name)
     if script == "import_data.py":
         tyro.cli(module.Source, args=words)
@@ -49,6 +52,12 @@ def test_links_lead_somewhere(page):
         assert (page.parent / link).exists(), link
     for record in re.findall(r"\w+_cpu\.json", page.read_text()):
         assert (ROOT / "benchmarks/results" / record).exists(), record
+
+
+def test_every_page_figure_and_record_is_referenced():
+    text = "".join(page.read_text() for page in PAGES)
+    files = [*(ROOT / "docs").rglob("[!.]*.*"), *(ROOT / "benchmarks/results").glob("*.json")]
+    assert not [file.name for file in files if file.name not in text]
 
 
 def anchors(page: Path) -> set[str]:

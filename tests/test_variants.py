@@ -9,7 +9,8 @@ from tiny_runs import run
 
 ROOT = Path(__file__).parents[1]
 PAGE = (ROOT / "docs/variants.md").read_text()
-VARIANTS = {section.partition("\n")[0]: section for section in PAGE.split("\n## ")[1:]}
+VARIANTS = {section.partition("\n")[0]: section for section in PAGE.split("\n### ")[1:]}
+assert VARIANTS and all("```diff" in section for section in VARIANTS.values())
 
 
 @pytest.mark.parametrize("title", VARIANTS)
