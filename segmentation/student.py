@@ -16,7 +16,7 @@ from common.cli import UserError, atomic_path
 from common.data import normalise
 
 WIDTHS = (8, 16, 32, 48)  # multiples of 8 fill a CPU's vector registers
-BATCH_PIXELS = {"cpu": 2**15, "cuda": 2**22}  # when labelling; on a CPU the activations stay in its cache
+BATCH_PIXELS = {"cpu": 2**17, "cuda": 2**22}  # when labelling; on a CPU the activations stay in its cache
 
 
 class Block(nn.Module):
@@ -69,6 +69,9 @@ class Student(nn.Module):
         """Masks, bool (N, H, W) on the CPU, of frames uint8 (N, H, W, 3)."""
         device = self.head.weight.device
         batch_size = max(1, BATCH_PIXELS.get(device.type, BATCH_PIXELS["cpu"]) // self.image_size**2)
+        # Once it has freed a block this large, glibc keeps smaller ones instead of returning them to the system.
+        # Without that, page faults on each batch's activations take a quarter of the time.
+        torch.empty(30 << 20, dtype=torch.uint8)
         masks = torch.empty(frames.shape[:3], dtype=torch.bool)
         for start in range(0, len(frames), batch_size):
             batch = frames[start : start + batch_size]
