@@ -1,10 +1,8 @@
 """The converter, on datasets and runs that 9e298c7 and 89433e0 write during the test."""
 
 import contextlib
-import importlib
 import json
 import shutil
-import sys
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -43,13 +41,6 @@ def result_of(run: Path) -> dict[str, Any]:
 
 def into(target: Path, source: Path) -> Legacy:
     return Legacy(source, target / "data", target / "runs")
-
-
-@pytest.fixture(autouse=True)
-def restore_scripts(monkeypatch) -> None:
-    """load_run registers a run's saved script under the name of the real one."""
-    for script in old_versions.METHODS:
-        monkeypatch.setitem(sys.modules, script, importlib.import_module(script))
 
 
 @pytest.fixture(scope="module")

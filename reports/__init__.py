@@ -1,0 +1,1 @@
+"""Tables and figures of finished runs, for make_figures.py."""
