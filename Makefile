@@ -8,7 +8,7 @@ MASKS ?= sam
 LAPO_RUN := runs/lapo/cheetah-run/quick
 MASKLAM_RUN := runs/masklam/cheetah-run/quick
 # Threads of each of the quick start's two parallel jobs.
-HALF_THE_CORES = OMP_NUM_THREADS=$$(( ($$(nproc) + 1) / 2 ))
+HALF_THE_CORES = OMP_NUM_THREADS=$$(( ($$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1) / 2 ))
 
 ifeq ($(filter sam gt,$(MASKS)),)
 $(error MASKS=$(MASKS): take sam or gt)
@@ -17,9 +17,12 @@ endif
 # Threads that wait for their turn in a loop would slow down whatever else runs on the machine, and be slowed down by it.
 export OMP_WAIT_POLICY = passive
 
-.PHONY: quickstart quickstart-lapo quickstart-masklam test lint clean
+.PHONY: install quickstart quickstart-lapo quickstart-masklam test lint clean
 
-$(INSTALLED): requirements.txt requirements-videos.txt requirements-sam.txt
+install: $(INSTALLED)
+
+$(INSTALLED): requirements.txt requirements-sam.txt
+	@$(PYTHON) -m common.preflight
 	$(PYTHON) -m venv .venv
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check -r requirements.txt
 	SAM2_BUILD_CUDA=0 $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-build-isolation -r requirements-sam.txt

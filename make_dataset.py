@@ -13,7 +13,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import math
-import os
 import random
 import shutil
 import sys
@@ -30,6 +29,8 @@ from common.cli import UserError, env_and_quick, in_processes, keep_settings, wr
 from common.distractors import DistractorConfig
 from common.envs import make_env
 from common.experts import Expert, ExpertName, load_expert
+from common.installation import python_command
+from common.system import cpu_count
 from common.tasks import get_task, is_meta_world
 
 SPLITS = ("train", "test")
@@ -72,7 +73,7 @@ class Args:
     """a small set for two cores: short episodes, rendered fast, in front of moving backgrounds only"""
     data_dir: Path = Path("data")
     """folder of the data sets"""
-    workers: int = len(os.sched_getaffinity(0))
+    workers: int = cpu_count()
     """processes; they have no influence on what is written"""
     action_noise: float = 0.0
     """standard deviation of Gaussian noise on the expert's actions; the executed action is stored"""
@@ -185,7 +186,7 @@ def main(args: Args) -> None:
     if not (folder / "meta.json").exists() and any(folder.glob("*/*.h5")):
         raise UserError(
             f"{folder} holds files of an earlier version; take another --data-dir, or convert them: "
-            f"python import_data.py legacy {args.data_dir} --data-dir NEW"
+            f"{python_command('import_data.py')} legacy {args.data_dir} --data-dir NEW"
         )
     clips = {}
     for split in SPLITS:  # what is missing (clips, the expert, OpenGL) shows here, or is downloaded once

@@ -19,6 +19,7 @@ import tyro
 
 from common import pictures
 from common.cli import UserError
+from common.installation import require_extra
 from reports.model_figures import strips, umap_plots
 from reports.page import Page, escape_markdown
 from reports.paper import SEEDS
@@ -81,9 +82,11 @@ def make_page(page: Page, runs: pd.DataFrame, args: Args) -> None:
 
 
 def main(args: Args) -> None:
+    require_extra("figures", "tabulate")
     if args.compare:
         print(compare(args.compare))
         return
+    require_extra("figures", "jinja2", "umap")
     selected = read_runs(args.runs_dir)
     if args.quick:
         selected = selected[selected.quick]

@@ -29,7 +29,9 @@ import tyro
 
 from common.cli import UserError, read_json
 from common.data import Dataset
+from common.installation import python_command
 from common.saved_script import NOTICE, USE_SAVED_SCRIPT
+from common.system import cpu_count
 from common.tasks import TASKS
 from reports.paper import ABLATIONS, DCS, DMW, EXTRA_METHODS, METHODS
 
@@ -86,8 +88,7 @@ def experiments(methods: list[str], quick: bool) -> dict[str, tuple[list[str], l
 def python(script: str, env: str, args: Args, *words: str) -> str:
     """The command that runs a script on a task."""
     folder = [] if args.data_dir == Args.data_dir else ["--data-dir", str(args.data_dir)]
-    program = [script] if script.endswith(".py") else ["-m", script]
-    return shlex.join(["python", *program, "--env", env, *words, *folder])
+    return python_command(script, "--env", env, *words, *folder)
 
 
 def sam_masks(folder: Path, distilled: bool) -> str:
@@ -108,7 +109,8 @@ def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
     if args.methods and args.experiment not in ("main-table", "clean", "label-budget"):
         raise UserError(f"--methods is for main-table, clean and label-budget; {args.experiment} has its own")
     rows = METHODS | EXTRA_METHODS
-    if missing := [name for name in args.methods if name not in rows and not Path(f"{name}.py").exists()]:
+    built_in = {*rows, *(command.partition(".py")[0] for command in METHODS.values())}
+    if missing := [name for name in args.methods if name not in built_in and not Path(f"{name}.py").exists()]:
         raise UserError(f"--methods: there is no {missing[0]}.py; the built-in rows are {', '.join(rows)}")
     methods = [rows.get(name, f"{name}.py") for name in args.methods or METHODS]
     if args.quick:
@@ -156,7 +158,7 @@ def run_here(commands: dict[str, str], at_once: int, logs: Path) -> int:
     gpus = os.environ.get("CUDA_VISIBLE_DEVICES", ",".join(map(str, range(torch.cuda.device_count())))).split(",")
     free = deque(",".join(gpus[job % len(gpus) :: at_once]) for job in range(at_once))
     # Threads that wait in a loop for their turn would take the cores from the other commands.
-    usual = {"OMP_WAIT_POLICY": "passive", "OMP_NUM_THREADS": str(max(1, len(os.sched_getaffinity(0)) // at_once))}
+    usual = {"OMP_WAIT_POLICY": "passive", "OMP_NUM_THREADS": str(max(1, cpu_count() // at_once))}
 
     def execute(name: str) -> bool:
         log = logs / f"{name.replace('/', '_')}.log"

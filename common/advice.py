@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import shlex
 from pathlib import Path
 
 import torch
 
+from common.installation import python_command
 from common.tasks import get_task
 
 # Rough rates, see docs/masks.md.
@@ -25,12 +25,12 @@ def duration(seconds: float) -> str:
 
 def command(script: str, folder: Path, *flags: str) -> str:
     """The command that runs a script on the dataset in `folder`."""
-    return shlex.join(["python", script, "--env", folder.name, "--data-dir", str(folder.parent), *flags])
+    return python_command(script, "--env", folder.name, "--data-dir", str(folder.parent), *flags)
 
 
 def no_dataset(folder: Path, quick: bool) -> str:
     """The message for a folder without meta.json. UserError if it holds nothing and its name is no task."""
-    convert = f"`python import_data.py legacy {shlex.quote(str(folder.parent))} --data-dir NEW`"
+    convert = f"`{python_command('import_data.py', 'legacy', str(folder.parent))} --data-dir NEW`"
     if any(folder.glob("*/*.h5")):
         return f"{folder} has shards but no meta.json; if an earlier version made it, convert it with {convert}"
     gigabytes = 117 if get_task(folder.name).suite == "dmw" else 260

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import ctypes
 import errno
 import json
 import multiprocessing
@@ -21,6 +20,8 @@ from typing import Any
 import h5py
 import numpy as np
 from tqdm import tqdm
+
+from common.system import end_with_parent
 
 ABANDONED = 3600  # seconds after which a temporary file is one that a killed process left
 
@@ -97,11 +98,6 @@ def keep_settings(path: Path, settings: dict[str, Any], advice: str, defaults: d
     if changed := [name for name in old | new if old.get(name) != new.get(name)]:
         changes = "; ".join(f"{name} was {old.get(name)}, is {new.get(name)}" for name in changed)
         raise UserError(f"{path.parent} was begun with other settings: {changes}. {advice}")
-
-
-def end_with_parent() -> None:
-    """In a worker: Linux ends it with the process that started it, after whose SIGKILL it would wait for ever."""
-    ctypes.CDLL(None).prctl(1, signal.SIGKILL)  # PR_SET_PDEATHSIG
 
 
 def in_processes(work: Callable[..., Any], jobs: list[tuple[Any, ...]], workers: int, name: str) -> None:

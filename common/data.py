@@ -20,7 +20,6 @@ from __future__ import annotations
 import functools
 import itertools
 import mmap
-import resource
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -33,13 +32,13 @@ import torch
 
 from common import advice
 from common.cli import UserError, read_json
+from common.system import raise_open_file_limit
 
 Batch = dict[str, torch.Tensor]
 THREADS = 8  # that read batches ahead of the one that is needed; each waits for the disk alone
 
 # A data set at the paper's scale is a thousand mapped files; the usual limit of open ones is 1024.
-_, MOST_FILES = resource.getrlimit(resource.RLIMIT_NOFILE)
-resource.setrlimit(resource.RLIMIT_NOFILE, (MOST_FILES, MOST_FILES))
+MOST_FILES = raise_open_file_limit()
 
 
 def open_arrays(path: Path) -> dict[str, np.ndarray]:

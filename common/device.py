@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import os
-import platform
-from pathlib import Path
 
 import torch
 
 from common.cli import UserError
+from common.system import cpu_name
 
 
 def get_device(name: str) -> torch.device:
@@ -57,8 +56,7 @@ def machine(device: torch.device | None = None) -> str:
     """The name of `device`, by default of the GPU if there is one: speeds and the third digit depend on it."""
     if torch.cuda.is_available() and (device is None or device.type == "cuda"):
         return torch.cuda.get_device_name(device)
-    names = [line for line in Path("/proc/cpuinfo").read_text().splitlines() if line.startswith("model name")]
-    return names[0].partition(": ")[2] if names else platform.machine()
+    return cpu_name()
 
 
 def describe(device: torch.device) -> str:

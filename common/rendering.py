@@ -14,6 +14,7 @@ from unittest import mock
 import numpy as np
 
 from common.cli import UserError
+from common.installation import require_extra
 
 # Mesa's software renderer would start a thread per core for every environment. There are about as many environments as
 # cores, so rendering in the calling thread is faster.
@@ -31,6 +32,7 @@ def import_simulator(name: str) -> ModuleType:
     mujoco and dm_control start it when they are imported, which fails without EGL even for physics only and makes a
     later fork unsafe on a GPU.
     """
+    require_extra("sim", name.partition(".")[0])
     with mock.patch.dict(os.environ, MUJOCO_GL="disable"):
         return importlib.import_module(name)
 

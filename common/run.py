@@ -15,7 +15,6 @@ import math
 import secrets
 import shlex
 import shutil
-import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -30,6 +29,7 @@ from common import run_folder
 from common.cli import UserError, atomic_path, keep_settings, read_json, write_json
 from common.data import Dataset
 from common.device import describe, get_device, machine
+from common.installation import code_version
 from common.saved_script import code_of as code_of
 from common.saved_script import require_same_code
 from common.tracking import Tracker
@@ -101,10 +101,9 @@ class Run:
             self.result["distilled"] = True
         if (self.dir / "result.json").exists():
             self.result |= read_json(self.dir / "result.json")
-        commit = ["git", "-C", str(Path(script).parent), "describe", "--always", "--dirty", "--exclude=*"]
         self.origin = {  # of the stages that follow
             "command": shlex.join(["python", *sys.orig_argv[1:]]),  # sys.argv lacks a -m
-            "commit": subprocess.run(shlex.join(commit), shell=True, capture_output=True, text=True).stdout.strip(),
+            "commit": code_version(Path(script)),
             "machine": machine(device),
             "torch": torch.__version__,
         }

@@ -10,8 +10,8 @@ from collections.abc import Collection
 from pathlib import Path
 
 from common.cli import UserError
+from common.installation import ROOT, installed
 
-ROOT = Path(__file__).parents[1]
 # An environment variable, not a flag, so that it also reaches copies of older scripts.
 USE_SAVED_SCRIPT = "MASKLAM_USE_SAVED_SCRIPT"
 NOTICE = "Using the saved script"
@@ -51,7 +51,8 @@ def require_same_code(script: Path, saved: Path) -> None:
     if code_of(script, new_flags) == code_of(saved):
         return
     # The saved script imports common/, and possibly modules beside the original.
-    folders = [os.path.relpath(ROOT), os.path.relpath(sys.path[0] or "."), os.environ.get("PYTHONPATH")]
+    checkout = None if installed() else os.path.relpath(ROOT)
+    folders = [checkout, os.path.relpath(sys.path[0] or "."), os.environ.get("PYTHONPATH")]
     python_path = os.pathsep.join(dict.fromkeys(filter(None, folders)))
     arguments = [str(saved), *sys.argv[1:]]
     if os.environ.get(USE_SAVED_SCRIPT) == "1":

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from common.cli import UserError
+from common.installation import require_extra
 
 DEFAULT_PROJECT = "latent-actions"
 
@@ -15,6 +16,7 @@ class Tracker:
     """The W&B run of a run folder. The same `run_id` resumes it."""
 
     def __init__(self, folder: Path, run_id: str, args: Any, config: dict[str, Any]) -> None:
+        require_extra("track", "wandb")
         import wandb  # only here: it is slow to import
 
         self.folder = folder

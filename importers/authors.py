@@ -23,6 +23,7 @@ from PIL import Image
 from common import media
 from common.cli import UserError, in_processes, write_arrays, write_json
 from common.distractors import DistractorConfig
+from common.system import cpu_count
 from common.tasks import get_task
 
 
@@ -44,7 +45,7 @@ class Authors:
     """a copy of the hub's repository, instead of a download"""
     data_dir: Path = Path("data")
     """folder of the data sets"""
-    workers: int = len(os.sched_getaffinity(0))
+    workers: int = cpu_count()
     """processes; they have no influence on what is written"""
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import sys
 from collections.abc import Callable, Iterator
@@ -15,6 +14,7 @@ import numpy as np
 
 from common import media
 from common.cli import UserError
+from common.system import cpu_count
 from importers.masks import Masks
 
 SPLITS = ("train", "test")
@@ -48,7 +48,7 @@ class Settings:
     """fraction of the episodes, the last ones, to hold out; None: the source's own split, or else a tenth"""
     data_dir: Path = Path("data")
     """folder of the data sets"""
-    workers: int = len(os.sched_getaffinity(0))
+    workers: int = cpu_count()
     """processes; they have no influence on what is written"""
 
     def check(self) -> None:

@@ -11,6 +11,7 @@ from typing import Any
 import pandas as pd
 
 from common.cli import UserError, read_json
+from common.installation import python_command
 from common.run import read_metrics
 from reports.paper import ABLATIONS, METHODS, SUITES
 
@@ -156,7 +157,8 @@ def read_runs(folder: Path) -> pd.DataFrame:
         except UserError as error:
             print(f"left out: {error}")
     if not rows:
-        raise UserError(f"{folder} has no finished runs; begin with: python reproduce.py main-table --env cheetah-run")
+        command = python_command("reproduce.py", "main-table", "--env", "cheetah-run")
+        raise UserError(f"{folder} has no finished runs; begin with: {command}")
     return with_distinct_notes(pd.DataFrame(rows).astype(dict.fromkeys(METRICS, float)))
 
 

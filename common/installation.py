@@ -1,0 +1,68 @@
+"""What differs between a checkout and an installed package: commands, the code's version, optional dependencies."""
+
+from __future__ import annotations
+
+import importlib.metadata
+import importlib.util
+import json
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from common.cli import UserError
+
+ROOT = Path(__file__).parents[1]
+
+
+def installed() -> importlib.metadata.Distribution | None:
+    """The installed package that this code belongs to; None in a checkout."""
+    return next(map(importlib.metadata.Distribution.at, ROOT.glob("masklam-*.dist-info")), None)
+
+
+def python_command(script: str, *words: str) -> str:
+    """The command that runs a script, such as make_masks.py or baselines.bc, from the current folder."""
+    name = script.removesuffix(".py")
+    started = Path(sys.argv[0])
+    started_by_path = getattr(sys.modules["__main__"], "__spec__", None) is None
+    if name == script:
+        program = ["-m", name]
+    elif Path(script).exists():
+        program = [script]
+    elif started_by_path and started.resolve().parent == ROOT.resolve():
+        program = [str(started.with_name(script))]
+    else:
+        program = ["-m", name]
+    return shlex.join(["python", *program, *words])
+
+
+def code_version(script: Path) -> str:
+    """The commit of a script's repository, or else the installed package's commit or version; empty if unknown."""
+    package = installed()
+    # An environment often lies inside the user's repository, whose commit says nothing about an installed script.
+    if shutil.which("git") and not (package and script.is_relative_to(ROOT)):
+        describe = ["git", "-C", str(script.parent), "describe", "--always", "--dirty", "--exclude=*"]
+        if commit := subprocess.run(describe, capture_output=True, text=True).stdout.strip():
+            return commit
+    if not package:
+        return ""
+    source = json.loads(package.read_text("direct_url.json") or "{}")
+    return source["vcs_info"]["commit_id"][:7] if "vcs_info" in source else f"masklam {package.version}"
+
+
+def require_extra(extra: str, *modules: str) -> None:
+    """UserError, with the command to install it, if a module of one of pyproject.toml's extras is missing."""
+    for module in modules:
+        if not sys.modules.get(module) and not importlib.util.find_spec(module):
+            raise UserError(f"{module} is not installed; add the {extra} extra: {install_command(extra)}")
+
+
+def install_command(extra: str) -> str:
+    """Names the extra's own packages: `pip install masklam[...]` could find something else on PyPI."""
+    package = installed()
+    if not package:
+        return shlex.join(["pip", "install", "-e", f"{ROOT}[{extra}]"])
+    marker = f'; extra == "{extra}"'
+    requirements = [line.removesuffix(marker) for line in package.requires or [] if line.endswith(marker)]
+    return shlex.join(["pip", "install", *requirements])

@@ -1,0 +1,58 @@
+"""Calls that only Linux has, each with a fallback for other Unix systems."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import multiprocessing
+import os
+import platform
+import resource
+import signal
+import threading
+from pathlib import Path
+
+CPU_INFO = Path("/proc/cpuinfo")
+PR_SET_PDEATHSIG = 1
+MACOS_OPEN_MAX = 10_240
+
+
+def cpu_count() -> int:
+    """The cores that this process may use, which under Slurm are fewer than the machine's."""
+    if hasattr(os, "sched_getaffinity"):
+        return len(os.sched_getaffinity(0))
+    return os.cpu_count() or 1
+
+
+def cpu_name() -> str:
+    """The processor's model, or at least its architecture."""
+    with contextlib.suppress(OSError):
+        for line in CPU_INFO.read_text().splitlines():
+            if line.startswith("model name"):
+                return line.partition(": ")[2]
+    return platform.machine()
+
+
+def raise_open_file_limit() -> int:
+    """Allows as many open files as the system does, and returns their number."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    for limit in (hard, max(soft, MACOS_OPEN_MAX)):  # an unlimited hard limit may be refused as the soft one
+        with contextlib.suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+            return limit
+    return soft
+
+
+def end_with_parent() -> None:
+    """In a worker: ends it with the process that started it, after whose SIGKILL it would wait for ever."""
+    libc = ctypes.CDLL(None)
+    if hasattr(libc, "prctl"):
+        libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    else:
+        threading.Thread(target=watch_parent, daemon=True).start()
+
+
+def watch_parent() -> None:
+    if parent := multiprocessing.parent_process():
+        parent.join()
+        os._exit(1)

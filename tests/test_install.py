@@ -1,0 +1,122 @@
+"""The wheel is complete and trains outside the checkout; the pins fit its ranges; `make` checks before it installs."""
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+from tiny_runs import TINY
+
+from common import installation, preflight
+from common.cli import UserError, read_json, write_json
+
+ROOT = Path(__file__).parents[1]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+
+
+def python(*words: str | Path) -> None:
+    subprocess.run([sys.executable, *words], check=True)
+
+
+def tracked_files() -> list[str]:
+    return subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).splitlines()
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory) -> Path:
+    """A folder into which the wheel was installed. Its dependencies are those of this environment."""
+    folder = tmp_path_factory.mktemp("wheel")
+    source = folder / "source"  # a copy, since setuptools would reuse an old build/
+    for name in tracked_files():
+        (source / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / name, source / name)
+    offline = ["--no-deps", "--no-index", "--disable-pip-version-check"]
+    python("-m", "pip", "wheel", *offline, "--no-build-isolation", "--wheel-dir", folder, source)
+    python("-m", "pip", "install", *offline, "--no-compile", "--target", folder / "site", *folder.glob("*.whl"))
+    return folder / "site"
+
+
+def test_wheel_is_complete(site):
+    product = [name for name in tracked_files() if not name.startswith(("tests/", "benchmarks/", "docs/"))]
+    needed = [name for name in product if name.endswith((".py", ".json", ".safetensors"))]
+    assert "reports/paper_numbers.json" in needed
+    assert not [name for name in needed if not (site / name).exists()]
+
+
+def test_training_from_the_wheel(site, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", str(site))
+    shutil.copy(site / "masklam.py", "mine.py")
+    refusal = subprocess.run([sys.executable, "mine.py", "--quick"], capture_output=True, text=True).stderr
+    advice = re.search(r"`python (-m make_dataset .*?)`", refusal)
+    assert advice, refusal
+    python(*shlex.split(f"{advice[1]} --train-transitions 20 --test-transitions 20 --episode-length 10 --workers 1"))
+    updates = "--lam-updates 2 --policy-updates 2 --decoder-updates 2"
+    python(*f"-m masklam {TINY} {updates} --num-labels 10 --batch-size 4 --variant tiny --no-compile".split())
+    result = read_json(Path("runs/masklam/cheetah-run/tiny/seed1/result.json"))
+    assert len(result["policy-10"]["returns"]) == 1
+    assert result["stages"]["lam"]["commit"] == f"masklam {PROJECT['version']}"
+
+
+def test_installed_scripts_do_not_take_the_users_commit(tmp_path, monkeypatch):
+    git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test", "-c", "commit.gpgsign=false"]
+    subprocess.run([*git, "init"], check=True)
+    subprocess.run([*git, "commit", "--allow-empty", "-m", "first"], check=True)
+    write_json(tmp_path / "site/masklam-1.dist-info/direct_url.json", {"vcs_info": {"commit_id": "a" * 40}})
+    monkeypatch.setattr(installation, "ROOT", tmp_path / "site")
+    assert installation.code_version(tmp_path / "site/masklam.py") == "a" * 7
+    own = subprocess.check_output([*git, "rev-parse", "--short", "HEAD"], text=True).strip()
+    assert installation.code_version(tmp_path / "mine.py") == own
+
+
+def test_a_missing_extra_is_named(site, monkeypatch):
+    monkeypatch.setitem(sys.modules, "wandb", None)
+    with pytest.raises(UserError, match=r"^wandb is not installed.*pip install -e .*\[track\]'$"):
+        installation.require_extra("track", "wandb")
+    monkeypatch.setattr(installation, "ROOT", site)
+    with pytest.raises(UserError, match=r"pip install 'wandb>=[\d.]+'$"):
+        installation.require_extra("track", "wandb")
+
+
+def test_commands_of_a_checkout(monkeypatch):
+    monkeypatch.chdir(ROOT)
+    assert installation.python_command("lapo.py", "a b") == "python lapo.py 'a b'"
+    monkeypatch.chdir(ROOT / "docs")
+    monkeypatch.setattr(sys, "argv", ["../masklam.py"])
+    monkeypatch.setattr(sys.modules["__main__"], "__spec__", None, raising=False)
+    assert installation.python_command("lapo.py") == "python ../lapo.py"
+
+
+def test_every_dependency_has_a_pin_in_its_range():
+    text = (ROOT / "requirements.txt").read_text() + (ROOT / "requirements-sam.txt").read_text()
+    pins = dict(re.findall(r"^(\S+)==(\S+)$", text, re.MULTILINE))
+    for group in (PROJECT["dependencies"], *PROJECT["optional-dependencies"].values()):
+        for requirement in map(Requirement, group):
+            assert pins.pop(requirement.name) in requirement.specifier, requirement
+    assert not pins
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="OpenGL is checked on Linux only")
+def test_make_stops_without_an_opengl_driver(tmp_path):
+    shutil.copy(ROOT / "Makefile", tmp_path)
+    (tmp_path / "common").symlink_to(ROOT / "common")
+    for name in ("requirements.txt", "requirements-sam.txt"):
+        (tmp_path / name).touch()
+    no_driver = os.environ | {"MUJOCO_GL": "egl", "__EGL_VENDOR_LIBRARY_FILENAMES": "none.json"}
+    command = ["make", "install", f"PYTHON={sys.executable}"]
+    ended = subprocess.run(command, cwd=tmp_path, env=no_driver, capture_output=True, text=True)
+    assert "apt-get install libegl1" in ended.stderr
+    assert not (tmp_path / ".venv").exists()
+
+
+@pytest.mark.parametrize("version", [(3, 10, 0), (3, 13, 0)])
+def test_other_pythons_are_refused(version):
+    with pytest.raises(SystemExit, match=r"3\.11 or 3\.12"), pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sys, "version_info", version)
+        preflight.main()

@@ -1,0 +1,49 @@
+"""The fallbacks for other systems, with Linux's calls taken away."""
+
+import os
+import platform
+import resource
+import subprocess
+import sys
+from pathlib import Path
+
+from common import system
+
+ORPHAN = """
+import ctypes, multiprocessing, os, signal, time
+from common.system import end_with_parent
+
+def work():
+    ctypes.CDLL = lambda name: None
+    end_with_parent()
+    print("started", flush=True)
+    os.kill(multiprocessing.parent_process().pid, signal.SIGKILL)
+    time.sleep(120)
+    print("survived", flush=True)
+
+if __name__ == "__main__":
+    multiprocessing.get_context("spawn").Process(target=work).start()
+"""
+
+
+def test_processor(monkeypatch, tmp_path):
+    monkeypatch.delattr(os, "sched_getaffinity", raising=False)
+    monkeypatch.setattr(system, "CPU_INFO", tmp_path / "missing")
+    assert system.cpu_count() == os.cpu_count()
+    assert system.cpu_name() == platform.machine()
+
+
+def test_unlimited_open_files_are_refused(monkeypatch):
+    def set_limit(kind, limits):
+        if limits[0] == resource.RLIM_INFINITY:
+            raise ValueError
+
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (256, resource.RLIM_INFINITY))
+    monkeypatch.setattr(resource, "setrlimit", set_limit)
+    assert system.raise_open_file_limit() == 10_240
+
+
+def test_worker_ends_with_its_parent_without_prctl(tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]))
+    (tmp_path / "orphan.py").write_text(ORPHAN)
+    assert subprocess.run([sys.executable, tmp_path / "orphan.py"], capture_output=True).stdout == b"started\n"
