@@ -22,7 +22,7 @@ import argparse
 import hashlib
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -135,6 +135,8 @@ def find_prompts(args: Args, datasets: dict[str, Dataset], renders: list[str]) -
     episodes = {split: len(dataset.episode_start) - 1 for split, dataset in datasets.items()}
     size = datasets["train"].image_size
     if args.boxes:
+        if args.box is not None:
+            print(f"Warning: --box is ignored, since {args.boxes} has boxes for every episode")
         return read_boxes(args.boxes, episodes, size)
     if args.box is not None:
         boxes = parse_boxes(args.box, size)
@@ -162,8 +164,11 @@ def sam_settings(args: Args, prompts: Prompts) -> dict[str, Any]:
     return settings | prompt_settings(prompts, per_episode=bool(args.boxes))
 
 
-def begin(args: Args, renders: Sequence[str], settings: dict[str, Any]) -> None:
-    """Records how the masks are made. UserError if masks or a student of this name were made in another way."""
+def begin(args: Args, renders: Sequence[str], settings: dict[str, Any]) -> Callable[[], None]:
+    """Records how the masks are made. UserError if masks or a student of this name were made in another way.
+
+    Returns a check to call before writing: until a first file exists, a second start may take the name over.
+    """
     path = args.folder / f"{args.name}.json"
     patterns = (f"*/[0-9]*.{args.name}.h5", f"{args.name}.*.pt")
     made = [str(args.folder / pattern) for pattern in patterns if any(args.folder.glob(pattern))]
@@ -173,6 +178,7 @@ def begin(args: Args, renders: Sequence[str], settings: dict[str, Any]) -> None:
         settings = settings | {"render": args.render}
     advice = f"Repeat them to resume, take another --name, or delete {' and '.join(made)}."
     keep_settings(path, settings, advice, defaults={"render": "both", "distilled": False})
+    return partial(keep_settings, path, read_json(path), f"Another process has taken the name {args.name} meanwhile.")
 
 
 def preview(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> None:
@@ -190,20 +196,20 @@ def preview(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> Non
 def track(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> None:
     """SAM follows the agent through every frame."""
     prompts = find_prompts(args, datasets, renders)
-    begin(args, renders, sam_settings(args, prompts))
+    check = begin(args, renders, sam_settings(args, prompts))
     files = mask_files(datasets, args.name)
     if frames := missing_frames(files):  # else the weights are not needed
         predictor = get_teacher(args).predictor
         progress = TrackingProgress(frames * len(renders))
         with progress.bar:
-            write_masks(files, renders, partial(with_sam, predictor, prompts, advance=progress.advance))
+            write_masks(files, renders, partial(with_sam, predictor, prompts, advance=progress.advance), check)
 
 
 def distill(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> dict[str, Any]:
     """SAM teaches a student for each render, which labels every frame. Returns how well they agree."""
     prompts = find_prompts(args, datasets, renders)
     settings = {name: getattr(args, name) for name in DISTILL_SETTINGS}
-    begin(args, renders, {"distilled": True} | settings | sam_settings(args, prompts))
+    check = begin(args, renders, {"distilled": True} | settings | sam_settings(args, prompts))
     teacher = get_teacher(args)
     chosen = choose_frames(datasets["train"], args.label_episodes, args.label_frames)
     students, metrics = {}, {}
@@ -212,11 +218,13 @@ def distill(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> dic
         labels = teacher.label(splits["train"], prompts["train"], chosen)
         path = args.folder / f"{args.name}.{render}.pt"
         if not path.exists():
-            save_student(train_student(labels, args.student_updates, args.seed, teacher.device), path)
+            student = train_student(labels, args.student_updates, args.seed, teacher.device)
+            check()
+            save_student(student, path)
         students[render] = load_student(path, teacher.device).frozen()
         metrics[f"agreement/{render}"] = report_agreement(students[render], labels, render)
         draw_doubtful(path.with_suffix(".doubtful.png"), students[render], list(splits.values()), labels)
-    write_masks(mask_files(datasets, args.name), renders, partial(with_student, students), allow_blank=True)
+    write_masks(mask_files(datasets, args.name), renders, partial(with_student, students), check, allow_blank=True)
     return metrics
 
 
@@ -225,14 +233,15 @@ def apply_student(args: Args, datasets: dict[str, Dataset], renders: list[str]) 
     student = load_student(args.student, get_device(args.device)).frozen()
     if student.image_size != (size := datasets["train"].image_size):
         raise UserError(f"{args.student} learned from frames of {student.image_size} pixels; {args.folder} has {size}")
-    begin(args, renders, {"distilled": True, "student_sha256": hashlib.sha256(args.student.read_bytes()).hexdigest()})
+    digest = hashlib.sha256(args.student.read_bytes()).hexdigest()
+    check = begin(args, renders, {"distilled": True, "student_sha256": digest})
     for render in renders:
         path = args.folder / f"{args.name}.{render}.pt"
         if not path.exists():
             save_student(load_student(args.student), path)  # a dataset keeps the student that made its masks
         draw_doubtful(path.with_suffix(".doubtful.png"), student, list(open_splits(args, render).values()), None)
     students = dict.fromkeys(renders, student)
-    write_masks(mask_files(datasets, args.name), renders, partial(with_student, students), allow_blank=True)
+    write_masks(mask_files(datasets, args.name), renders, partial(with_student, students), check, allow_blank=True)
 
 
 def main(args: Args) -> None:

@@ -39,9 +39,13 @@ def write_masks(
     files: list[MaskFile],
     renders: list[str],
     make: Callable[[Dataset, int, str], np.ndarray],
+    check: Callable[[], None],
     allow_blank: bool = False,
 ) -> None:
-    """Writes the missing files from `make(dataset, number, render)`. allow_blank: also one that is empty or full."""
+    """Writes the missing files from `make(dataset, number, render)`.
+
+    check: is called before each write. allow_blank: accept a file whose masks are all empty or all full.
+    """
     missing = [(dataset, number, path) for dataset, number, path in files if not path.exists()]
     random.shuffle(missing)  # so that processes which share the work seldom make the same file
     for dataset, number, path in tqdm(missing, "masks", unit="file"):
@@ -49,7 +53,8 @@ def write_masks(
             continue
         arrays = {f"{render}/mask": make(dataset, number, render) for render in renders}
         if not allow_blank and any(np.ptp(masks) == 0 for masks in arrays.values()):
-            raise UserError(f"all masks for {path} are empty, or all are full; look at the box, or at your own masks")
+            raise UserError(f"all masks for {path} are empty, or all are full; check the prompt with --show-boxes")
+        check()
         write_arrays(path, arrays)
 
 

@@ -16,7 +16,7 @@ import make_masks
 from common import sam
 from common.cli import UserError, write_arrays, write_json
 from common.data import Dataset, normalise, open_arrays
-from segmentation import augment, distill, quality, teacher, weights
+from segmentation import augment, distill, labelling, quality, teacher, weights
 from segmentation.student import Student, save_student
 
 CPU = torch.device("cpu")
@@ -97,6 +97,20 @@ def test_a_saved_student_labels_another_dataset(taught, tmp_path):
     save_student(Student(32), args.student)
     with pytest.raises(UserError, match="student_sha256 was"):
         make_masks.main(args)
+
+
+def test_two_starts_with_different_settings_do_not_mix_their_masks(tmp_path):
+    args = make_masks.Args("planted", data_dir=planted.write(tmp_path, train=2, test=2, length=2))
+    files = labelling.mask_files(make_masks.open_splits(args, "video"), "sam")
+
+    def make_while_another_starts(dataset, number, render):
+        make_masks.begin(args, ["video"], {"resolution": 512})
+        return dataset.shards[number]["video/mask"]
+
+    check = make_masks.begin(args, ["video"], {"resolution": 1024})
+    with pytest.raises(UserError, match="Another process has taken the name sam"):
+        labelling.write_masks(files, ["video"], make_while_another_starts, check)
+    assert not list(tmp_path.rglob("*.sam.h5"))
 
 
 def test_the_report_counts_empty_and_full_masks(tmp_path, capsys):
