@@ -128,6 +128,17 @@ def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
     return by_task
 
 
+def render_flags(settings: Path, commands: list[str]) -> list[str]:
+    """The --render with which masks were begun, if any. UserError if one of these runs needs the other render."""
+    render = read_json(settings).get("render") if settings.exists() else None
+    if render and any(("--no-distractors" in command) != (render == "clean") for command in commands):
+        raise UserError(
+            f"{settings}: these masks cover only the {render} render, but this experiment needs the other; "
+            "make them again without --render, or leave their row out with --methods"
+        )
+    return ["--render", render] if render else []
+
+
 def data_command(args: Args, env: str, runs: dict[str, str]) -> str:
     """Makes the data set of a task, and SAM's masks if runs need them; empty if they are there."""
 
@@ -144,10 +155,11 @@ def data_command(args: Args, env: str, runs: dict[str, str]) -> str:
         words = [*(["--quick"] if args.quick else []), "--backgrounds", args.backgrounds]
         commands.append(python("make_dataset.py", env, args, *words))
     for source, distilled in (("sam", False), ("sam-distilled", True)):
-        if any(f"mask-source={source}_" in name for name in runs):
+        if users := [command for name, command in runs.items() if f"mask-source={source}_" in name]:
             masks = sam_masks(args.data_dir / env, distilled)
             words = ["--distill"] if distilled else []
             words += ["--name", masks] if masks != "sam" else []
+            words += render_flags(args.data_dir / env / f"{masks}.json", users)
             if not is_there(masks):
                 commands.append(python("make_masks.py", env, args, *words))
     return " && ".join(commands)

@@ -26,6 +26,7 @@ import tyro
 from common.cli import write_json
 from common.data import Dataset, shuffled
 from common.run import machine, read_metrics
+from common.system import cpu_count
 
 ROOT = Path(__file__).parents[1]
 
@@ -96,7 +97,7 @@ def main(args: Args, flags: list[str]) -> None:
         "command": shlex.join(["python", *sys.argv]),
         "commit": subprocess.run(["git", "describe", "--always", "--dirty"], capture_output=True, text=True).stdout,
         "machine": machine(),
-        "cores": len(os.sched_getaffinity(0)),
+        "cores": cpu_count(),
         "loading": loading(args),
         "training": {},
     }

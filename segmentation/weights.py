@@ -97,8 +97,8 @@ def load_predictor(checkpoint: Path | None, resolution: int, device: torch.devic
     try:
         from sam2.build_sam import HF_MODEL_ID_TO_FILENAMES, build_sam2_video_predictor
     except ImportError as error:
-        command = "SAM2_BUILD_CUDA=0 pip install --no-build-isolation -r requirements-sam.txt"
-        raise UserError(f"SAM 2.1 needs the sam2 package ({error}); install it: {command}") from error
+        command = "SAM2_BUILD_CUDA=0 pip install --no-build-isolation sam2==1.1.0"
+        raise UserError(f"SAM 2.1 needs the sam2 package ({error}); see docs/install.md, or run: {command}") from error
     checkpoint = Path(checkpoint or download())
     if not checkpoint.is_file():
         raise UserError(f"--checkpoint {checkpoint}: no such file")

@@ -79,6 +79,15 @@ def test_tracked_and_distilled_masks_are_never_exchanged(existing, to_make, sour
     assert re.findall(r"--mask-source (\S+)", output) == sources
 
 
+def test_masks_of_one_render_resume_with_it_and_do_not_serve_the_other(data_dir, tmp_path, capsys):
+    dataset = shutil.copytree(data_dir / "planted", tmp_path / "push")
+    write_json(dataset / "sam.json", {"distilled": True, "render": "distractor"})
+    reproduce.main(Args("main-table", ["push"], ["MaskLAM@SAM-distilled"], data_dir=tmp_path), [])
+    assert "make_masks.py --env push --distill --render distractor" in capsys.readouterr().out
+    with pytest.raises(UserError, match="only the distractor render"):
+        reproduce.main(Args("clean", ["push"], ["MaskLAM@SAM-distilled"], data_dir=tmp_path), [])
+
+
 @pytest.fixture
 def folder(tmp_path, monkeypatch) -> Path:
     """The current folder, with a method of one's own. The second seed begins anew once, the third one fails."""
