@@ -160,8 +160,8 @@ def test_nothing_goes_on_with_something_else(simulated, monkeypatch):
     ("flags", "message"),
     [
         ("--num-labels 5000", "not 5,000 to label"),
-        ("--mask-source sam", "make_masks.py --env cheetah-run --data-dir data --render distractor"),
-        ("--env walker-run", "make_dataset.py --env walker-run --data-dir data --quick --backgrounds synthetic"),
+        ("--mask-source sam", "-m make_masks --env cheetah-run --data-dir data --render distractor"),
+        ("--env walker-run", "-m make_dataset --env walker-run --data-dir data --quick --backgrounds synthetic"),
     ],
 )
 def test_mistakes_show_before_training(flags, message, simulated):
