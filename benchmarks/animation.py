@@ -6,6 +6,7 @@ python -m benchmarks.animation runs/benchmark/masklam/door-open/sam/seed1
 from __future__ import annotations
 
 import contextlib
+from dataclasses import dataclass
 from pathlib import Path
 
 import gymnasium
@@ -23,6 +24,14 @@ ZOOM = 2
 STRIDE = 3  # simulator steps per frame of the animation
 
 
+@dataclass
+class Args:
+    run: tyro.conf.Positional[Path]
+    episodes: int = 4
+    steps: int = 108
+    output: Path = Path("docs/rollouts.gif")
+
+
 def play(run: TrainedRun, env: gymnasium.Env, render: str, seed: int, steps: int) -> np.ndarray:
     """The frames of an episode, uint8 (steps, H, W, 3); one that ends early repeats its last."""
     observation, _ = env.reset(seed=seed)
@@ -37,20 +46,20 @@ def play(run: TrainedRun, env: gymnasium.Env, render: str, seed: int, steps: int
     return np.stack(frames[3:])
 
 
-def main(folder: Path, /, episodes: int = 4, steps: int = 108, output: Path = Path("docs/rollouts.gif")) -> None:
-    run = TrainedRun(folder)
+def main(args: Args) -> None:
+    run = TrainedRun(args.run)
     test_set = open_split(run.args, "test", ["frames"])
     columns = []
     with contextlib.closing(env_maker(test_set, run.args)()) as env:
-        for seed in range(episodes):
-            frames = play(run, env, test_set.render, seed, steps)[::STRIDE]
+        for seed in range(args.episodes):
+            frames = play(run, env, test_set.render, seed, args.steps)[::STRIDE]
             masked = np.where(run.masks(frames)[..., None], frames, np.uint8(200))
             columns.append(np.concatenate([frames, masked], axis=1))
     grid = np.concatenate(columns, axis=2).repeat(ZOOM, axis=1).repeat(ZOOM, axis=2)
     images = [Image.fromarray(pixels).quantize(96, Image.Quantize.FASTOCTREE) for pixels in grid]
-    with atomic_path(output) as path:
+    with atomic_path(args.output) as path:
         images[0].save(path, save_all=True, append_images=images[1:], duration=100, loop=0)
 
 
 if __name__ == "__main__":
-    tyro.cli(main, description=__doc__)
+    main(tyro.cli(Args, description=__doc__))
