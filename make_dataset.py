@@ -55,8 +55,9 @@ class Args:
     """folder of the expert's files; None: the usual place"""
     renders: Annotated[tuple[Render, ...], tyro.conf.arg(aliases=["--render"])] = ("clean", "distractor")
     """which renders to store"""
-    quality: Literal["full", "fast"] = "full"
-    """fast: no shadows, reflections and multisampling; 7 (Meta-World) to 15 times as fast without a GPU"""
+    quality: Literal["full", "fast", "draft"] = "full"
+    """fast: no shadows, reflections and multisampling; 7 (Meta-World) to 15 times as fast without a GPU.
+    draft: also simplified meshes of Meta-World's robot, for 64 pixels"""
     image_size: int = 64
     """height and width of a frame in pixels, a multiple of 8"""
     backgrounds: str = "davis"
@@ -77,8 +78,12 @@ class Args:
     """processes; they have no influence on what is written"""
     action_noise: float = 0.0
     """standard deviation of Gaussian noise on the expert's actions; the executed action is stored"""
+    seed: int = 0
+    """another seed gives other episodes; the clips of each split stay the same"""
 
     def __post_init__(self) -> None:
+        if self.seed < 0:
+            raise UserError(f"--seed {self.seed} is negative; give 0 or more")
         if not 0 <= self.action_noise < math.inf:
             raise UserError(f"--action-noise {self.action_noise} is not a standard deviation; give 0 or more")
         if "both" in self.renders:
@@ -169,6 +174,7 @@ def make_shard(args: Args, split: str, path: Path, wanted: int) -> None:
     starts = [0]
     while starts[-1] - len(episodes) < wanted:  # an episode has one frame more than transitions
         key = [zlib.crc32(args.env.encode()), SPLITS.index(split), int(path.stem), len(episodes)]
+        key += [args.seed] if args.seed else []  # seed 0 gives the episodes of datasets that record no seed
         # 64 bits: with 32, one set in a hundred would have an episode twice.
         seed = int(np.random.SeedSequence(key).generate_state(1, np.uint64)[0])
         episodes.append(play(env, expert, seed, args.action_noise))
@@ -218,8 +224,9 @@ def main(args: Args) -> None:
 
     settings = {name: value for name, value in asdict(args).items() if name not in ("data_dir", "workers")}
     settings |= {"action_dim": get_task(args.env).action_dim, "shards": shards, "clips": clips}
-    if not args.action_noise:  # runs and tables compare meta.json, also with datasets from before this flag
-        del settings["action_noise"]
+    for name in ("action_noise", "seed"):
+        if not settings[name]:  # runs and tables compare meta.json, also with datasets from before these flags
+            del settings[name]
     advice = f"Repeat them to go on, take another --data-dir, or delete {folder}."
     keep_settings(folder / "meta.json", settings, advice, asdict(defaults(args.env, args.quick)))
     in_processes(make_shard, jobs, args.workers, args.env)

@@ -8,7 +8,7 @@ Meta-World it is the clean picture with a clip in place of all that is not scene
 from __future__ import annotations
 
 import importlib
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
@@ -37,7 +37,7 @@ def make_env(
     split: Literal["train", "test"] = "train",
     renders: tuple[Literal["clean", "distractor"], ...] = ("clean", "distractor"),
     masks: bool = True,
-    quality: Literal["full", "fast"] = "full",
+    quality: Literal["full", "fast", "draft"] = "full",
     distractors: DistractorConfig = DistractorConfig(),  # noqa: B008, it is frozen
     image_size: int | None = None,
     max_steps: int | None = None,
@@ -53,6 +53,7 @@ def make_env(
     distractor render, its `info` has the number of the clip among the environment's `clips` as `background`.
 
     `quality="fast"` renders without shadows, reflections and multisampling and with coarser capsules and floors.
+    `"draft"` also simplifies the meshes of Meta-World's robot. Neither changes the physics.
     OpenGL starts at the first reset, so that a parent process can make the environment only to ask for its spaces.
     """
     task = get_task(env)
@@ -63,7 +64,8 @@ def make_env(
         renders=renders,
         masks=masks,
         size=size,
-        fast=quality == "fast",
+        fast=quality in ("fast", "draft"),
+        draft=quality == "draft",
         distractors=distractors,
         clips=load_clips(distractors, task, split, size) if "distractor" in renders else [],
     )
@@ -112,6 +114,7 @@ class DistractingEnv(gymnasium.Env):
     fast: bool
     distractors: DistractorConfig
     clips: list[Clip]
+    draft: bool = field(default=False, kw_only=True)
 
     def __post_init__(self):
         self._distracting = "distractor" in self.renders
@@ -140,7 +143,10 @@ class DistractingEnv(gymnasium.Env):
         self._steps = 0
         if self.renders and self._offscreen is None:
             camera_id = self.model.camera(self.task.camera).id
-            self._offscreen = Offscreen(self._models(), self.data, camera_id, size=self.size, fast=self.fast)
+            simplify = self._agent_bodies if self.draft else None
+            self._offscreen = Offscreen(
+                self._models(), self.data, camera_id, size=self.size, fast=self.fast, simplify=simplify
+            )
         info: dict[str, Any] = {}
         if self._distracting:
             self._player = BackgroundPlayer(self.clips, np.random.default_rng(background))

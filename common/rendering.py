@@ -15,6 +15,7 @@ import numpy as np
 
 from common.cli import UserError
 from common.installation import require_extra
+from common.meshes import simplify_meshes
 
 # Mesa's software renderer would start a thread per core for every environment. There are about as many environments as
 # cores, so rendering in the calling thread is faster.
@@ -63,9 +64,20 @@ class Offscreen:
     """
 
     def __init__(
-        self, models: dict[str, mujoco.MjModel], data: mujoco.MjData, camera: int, *, size: int, fast: bool
+        self,
+        models: dict[str, mujoco.MjModel],
+        data: mujoco.MjData,
+        camera: int,
+        *,
+        size: int,
+        fast: bool,
+        simplify: np.ndarray | None = None,
     ) -> None:
-        """`data`: of the physics; `size`: height and width in pixels; `fast`: see `common.envs.make_env`."""
+        """`data`: of the physics; `size`: height and width in pixels; `fast`: see `common.envs.make_env`.
+
+        `simplify`: bool (bodies,), those whose meshes are drawn with fewer triangles.
+        """
+        self._simplify = simplify
         self.models, self._data, self._fast = models, data, fast
         self._rect = mujoco.MjrRect(0, 0, size, size)
         self._pixels = np.empty((size, size, 3), np.uint8)
@@ -88,6 +100,8 @@ class Offscreen:
 
     def _make_context(self, model: mujoco.MjModel, size: int, masks: bool) -> mujoco.MjrContext:
         model = copy.copy(model)  # the settings are those of the context alone
+        if self._simplify is not None:
+            simplify_meshes(model, self._simplify)
         quality, offscreen = model.vis.quality, model.vis.global_
         # Clearing a larger buffer costs more than drawing.
         offscreen.offwidth = offscreen.offheight = size
