@@ -114,8 +114,11 @@ class TrainedRun:
         count = budgets[-1] if self._num_labels is None else self._num_labels
         if count not in budgets:
             raise UserError(f"{self.folder} has no action decoder for {count} labels, only for {budgets}")
-        policy = self.script.Encoder(3 * len(STACK), self.args.policy_scale, self.image_size, self.args.latent_dim)
-        decoder = self.script.ActionDecoder(self.args.latent_dim, action_dim)
+        if hasattr(self.script, "policy_and_decoder"):
+            policy, decoder = self.script.policy_and_decoder(self.args, self.image_size, action_dim)
+        else:
+            policy = self.script.Encoder(3 * len(STACK), self.args.policy_scale, self.image_size, self.args.latent_dim)
+            decoder = self.script.ActionDecoder(self.args.latent_dim, action_dim)
         load_weights(policy, self.folder / "policy.pt")
         load_weights(decoder, self.folder / f"decoder-{count}.pt")
         return policy.to(self.device), decoder.to(self.device)

@@ -1,0 +1,477 @@
+# --- method: about ---
+"""LinearLAM: a linear latent action model of the agent's motion, for policies from very few labels. Not in the paper.
+
+z is a linear code of how the masked, blurred frame changes from t to t+10. It has few dimensions and is zero if the
+agent stands still, so a decoder that is fitted on two episodes also holds for poses that they do not show.
+
+    python linear_lam.py --env door-open --quick --mask-source sam --num-labels 160
+
+It assumes a fixed camera and actions that are velocities, as in Meta-World. Only the --quick defaults were tuned.
+"""
+# --- end method ---
+
+from __future__ import annotations
+
+import copy
+import math
+import sys
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+import torch
+import torch.nn.functional as F
+import tyro
+from torch import Tensor, nn
+from tqdm import tqdm
+
+from common import evaluation, pictures
+from common.cli import env_and_quick
+from common.data import Batch, normalise, open_split, random_rows, shuffled
+from common.device import autocast, get_device
+from common.run import Run, read_metrics, seed_update
+from common.tasks import is_meta_world
+
+# isort: split
+# --- method: imports ---
+from common.cli import UserError
+from common.masks import unpack_masks
+
+# --- end method ---
+
+
+@dataclass
+class Args:
+    env: str = "cheetah-run"
+    """task to train on, see common/tasks.py; or the name of a data set that import_data.py made"""
+    seed: int = 1
+    """seed of the initial weights, the order of the data and the choice of labels"""
+    quick: bool = False
+    """small networks and a short schedule for a CPU with two cores; the code path stays the same"""
+    distractors: bool = True
+    """train and evaluate on the distractor render; --no-distractors takes the clean one"""
+    mask_source: str = "gt"
+    """gt: the simulator's masks; gt+object: and of what can be moved (Meta-World); sam or others: of make_masks.py"""
+    stages: Literal["lam", "all"] = "all"
+    """lam: end after the latent action model and its NMSE; the same command with all goes on from there"""
+    num_labels: tuple[int, ...] = (128_000,)
+    """labelled transitions, drawn by whole episodes; several budgets train and evaluate a decoder each"""
+    latent_dim: int = 128
+    """dimension d_z of the latent action"""
+    policy_scale: int = 4
+    """channel multiplier of the latent policy's encoder"""
+    batch_size: int = 512
+    """transitions in one update, all stages"""
+    lam_epochs: float = 2
+    """latent action model: passes over the train split"""
+    lam_updates: int | None = None
+    """latent action model: updates, whatever --lam-epochs says; None: from that"""
+    lam_lr: float = 6e-4
+    """latent action model: peak learning rate"""
+    lam_clip: float = math.inf
+    """latent action model: largest norm of the gradient"""
+    policy_epochs: float = 2
+    """latent policy: passes over the train split"""
+    policy_updates: int | None = None
+    """latent policy: updates; None: from --policy-epochs"""
+    policy_lr: float = 4e-4
+    """latent policy: peak learning rate"""
+    policy_clip: float = math.inf
+    """latent policy: largest norm of the gradient"""
+    decoder_updates: int = 25_000
+    """action decoder: updates"""
+    decoder_lr: float = 1e-3
+    """action decoder: peak learning rate"""
+    decoder_clip: float = 1.0
+    """action decoder: largest norm of the gradient"""
+    weight_decay: float = 0.01
+    """decoupled weight decay of AdamW"""
+    # --- method: hyperparameters ---
+    offset: int = 10
+    """k of the frame o_{t+k} that the IDM sees, in training and after it; less at the end of an episode"""
+    grid_size: int = 16
+    """height and width of the blurred frame; the blur's standard deviation is one cell"""
+    decoder_noise: float = 0.5
+    """standard deviation of the noise on z while the action decoder trains; z's root mean square is about 1"""
+
+    def __post_init__(self) -> None:
+        if min(self.offset, self.grid_size) < 1:
+            raise UserError("--offset and --grid-size take positive numbers")
+
+    # --- end method ---
+    probe_size: int = 10_000
+    """transitions of each split for the NMSE during stage 1; before and after ten times as many, which lowers it"""
+    eval_episodes: int = 100
+    """episodes of the decoded policy on held-out backgrounds"""
+    eval_steps: int | None = None
+    """steps per episode; None: the task's"""
+    eval_envs: int = 20
+    """environments that run side by side, a process each"""
+    data_dir: Path = Path("data")
+    """folder of the data sets"""
+    runs_dir: Path = Path("runs")
+    """folder of the runs"""
+    clips_dir: Path | None = None
+    """folder of the clips that made the data set, if they are elsewhere now"""
+    variant: str = ""
+    """name of the run's folder; empty: made from the arguments that differ from the defaults"""
+    device: str = "auto"
+    """cuda, cuda:N or cpu; auto takes the GPU if there is one"""
+    compile: bool = torch.cuda.is_available()
+    """torch.compile the loss"""
+    log_every: int = 100
+    """updates between two lines of metrics"""
+    checkpoint_minutes: float = 5
+    """time between two checkpoints; a rerun goes on from the last one"""
+    track: bool = False
+    """send metrics, results and figures to Weights & Biases too"""
+    wandb_project_name: Annotated[str | None, tyro.conf.arg(aliases=["--wandb-project"])] = None
+    """W&B project; None: WANDB_PROJECT, or latent-actions"""
+    wandb_entity: str | None = None
+    """W&B team or user; None: WANDB_ENTITY, or your default"""
+    capture_video: bool = False
+    """save the first evaluation episodes as policy-<labels>.mp4, also of a finished run"""
+
+
+# --- method: defaults ---
+# What differs from the defaults above on each suite, with --quick, and with --quick on Distracting Meta-World.
+DCS: dict[str, Any] = {"latent_dim": 16, "batch_size": 128, "lam_updates": 2000, "lam_lr": 3e-3, "policy_lr": 1e-3}
+DCS |= {"decoder_updates": 2000}
+DMW = DCS | {"policy_epochs": 4}
+QUICK: dict[str, Any] = {"batch_size": 32, "lam_updates": 600, "num_labels": (5000,), "probe_size": 1000}
+QUICK |= {"policy_scale": 1, "policy_updates": 1500, "policy_lr": 2e-3}
+QUICK |= {"eval_episodes": 4, "eval_envs": 2, "checkpoint_minutes": 1}
+QUICK_DMW: dict[str, Any] = {"eval_steps": 250}
+
+
+def schedule(args: Args, stage: str, step: int, updates: int) -> float:
+    """Learning rate of update `step` (from 0) of a stage, relative to its peak: cosine annealing."""
+    return 0.5 * (1 + math.cos(math.pi * step / updates))
+
+
+# --- end method ---
+
+
+def defaults(env: str, quick: bool) -> Args:
+    """The defaults for a task; the other arguments on the command line override them."""
+    dmw = is_meta_world(env)
+    changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
+    return replace(Args(), env=env, quick=quick, **changes)
+
+
+class ResidualBlock(nn.Module):
+    """ReLU, 3x3 convolution, ReLU, 3x3 convolution, plus the input."""
+
+    activation = staticmethod(F.relu)
+
+    def __init__(self, channels: int) -> None:
+        super().__init__()
+        self.conv1 = nn.Conv2d(channels, channels, 3, padding=1)
+        self.conv2 = nn.Conv2d(channels, channels, 3, padding=1)
+
+    def forward(self, x: Tensor) -> Tensor:
+        return x + self.conv2(self.activation(self.conv1(self.activation(x))))
+
+
+class Impala(nn.Sequential):
+    """IMPALA's convolutional trunk (arXiv 1802.01561): (B, in_channels, H, W) to (B, 32 m, H/8, W/8)."""
+
+    def __init__(self, in_channels: int, scale: int) -> None:
+        layers: list[nn.Module] = []
+        for channels in (16 * scale, 32 * scale, 32 * scale):
+            layers += [nn.Conv2d(in_channels, channels, 3, padding=1), nn.MaxPool2d(3, stride=2, padding=1)]
+            layers += [ResidualBlock(channels), ResidualBlock(channels)]
+            in_channels = channels
+        super().__init__(*layers)
+
+
+class Encoder(nn.Sequential):
+    """IMPALA trunk, flatten, ReLU, linear: (B, in_channels, size, size) to (B, out_dim)."""
+
+    def __init__(self, in_channels: int, scale: int, size: int, out_dim: int) -> None:
+        head = nn.Linear(32 * scale * (size // 8) ** 2, out_dim)
+        super().__init__(Impala(in_channels, scale), nn.Flatten(), nn.ReLU(), head)
+
+
+class ActionDecoder(nn.Sequential):
+    """Latent action (B, d_z) to action (B, action_dim): two hidden layers with ReLU."""
+
+    def __init__(self, latent_dim: int, action_dim: int, hidden_dim: int = 256) -> None:
+        layers = [nn.Linear(latent_dim, hidden_dim), nn.ReLU(), nn.Linear(hidden_dim, hidden_dim), nn.ReLU()]
+        super().__init__(*layers, nn.Linear(hidden_dim, action_dim))
+
+
+def orthogonal_init(module: nn.Module) -> None:
+    """Orthogonal weights and zero biases; for `nn.Module.apply`."""
+    if isinstance(module, (nn.Linear, nn.Conv2d, nn.ConvTranspose2d)):
+        nn.init.orthogonal_(module.weight)
+        if module.bias is not None:
+            nn.init.zeros_(module.bias)
+
+
+# A window of frames is t-2, t-1, t, then t+1; and where k > 1 is trained, t+k-2, t+k-1, t+k. Without these LATER is
+# t-1, t, t+1.
+CURRENT, NEXT, LATER = slice(0, 3), 3, slice(-3, None)
+
+
+# --- method: networks ---
+class LatentActionModel(nn.Module):
+    """A linear autoencoder of the change between two frames (B, 2, 4, H, W); it learns their principal subspace."""
+
+    def __init__(self, args: Args, size: int, action_dim: int) -> None:
+        super().__init__()
+        pixels = (torch.arange(size) + 0.5) * args.grid_size / size
+        cells = torch.arange(args.grid_size)[:, None] + 0.5
+        self.blur = nn.Buffer((-0.5 * (pixels - cells).square()).softmax(dim=1))  # a Gaussian along one axis
+        self.scale = nn.Buffer(torch.ones(()))
+        self.idm = nn.Linear(4 * args.grid_size**2, args.latent_dim, bias=False)
+
+    def change(self, pair: Tensor) -> Tensor:
+        """The blurred difference (B, 4 G G). Blurring makes it nearly linear in motions of a few pixels."""
+        return (self.blur @ (pair[:, 1] - pair[:, 0]).contiguous() @ self.blur.T).flatten(1) / self.scale
+
+    def infer(self, pair: Tensor) -> Tensor:
+        """The latent action (B, d_z)."""
+        return self.idm(self.change(pair))
+
+    def predict(self, z: Tensor) -> Tensor:
+        """The change (B, 4 G G). Tied weights keep z in its units, so mask noise stays small beside real motion."""
+        return z @ self.idm.weight
+
+
+def random_overlay(x: Tensor, strength: float = 0.4) -> Tensor:
+    """Adds another sample of (B, C, H, W), rotated and recolored. Unlike a new background, it hides no object."""
+    thirds = x.roll(len(x) // 2, 0).tensor_split(3)
+    others = torch.cat([third.rot90(turns, (2, 3)) for turns, third in enumerate(thirds, start=1)])
+    return x.addcmul(others, strength * torch.randn(*x.shape[:2], 1, 1, device=x.device))
+
+
+def random_shift(x: Tensor, pixels: int = 2) -> Tensor:
+    """Shifts each sample of (B, C, H, W) by up to so many pixels, repeating its border."""
+    count, channels, size, _ = x.shape
+    shift = torch.randint(-pixels, pixels + 1, (2, count, 1), device=x.device)
+    rows, columns = (torch.arange(size, device=x.device) + shift).clamp(0, size - 1)
+    rows = rows + size * torch.arange(count, device=x.device)[:, None]
+    index = rows[:, :, None] * size + columns[:, None, :]
+    return F.embedding(index, x.movedim(1, -1).reshape(-1, channels)).movedim(-1, 1)
+
+
+class StridedEncoder(nn.Sequential):
+    """Four strided convolutions with batch norm, then an MLP: (B, in_channels, size, size) to (B, out_dim).
+
+    In training mode it augments its input.
+    """
+
+    def __init__(self, in_channels: int, scale: int, size: int, out_dim: int) -> None:
+        layers: list[nn.Module] = []
+        for channels in (16 * scale, 32 * scale, 48 * scale, 64 * scale):
+            convolution = nn.Conv2d(in_channels, channels, 3, stride=2, padding=1, bias=False)
+            layers += [convolution, nn.BatchNorm2d(channels), nn.ReLU()]
+            in_channels = channels
+        hidden = nn.Linear(in_channels * math.ceil(size / 16) ** 2, 256)
+        super().__init__(*layers, nn.Flatten(), hidden, nn.ReLU(), nn.Linear(256, out_dim))
+
+    def forward(self, x: Tensor) -> Tensor:
+        return super().forward(random_shift(random_overlay(x)) if self.training else x)
+
+
+class NoisyDecoder(ActionDecoder):
+    """Trains with noise on z, which acts like a ridge penalty: few labels cannot fit z's weak directions."""
+
+    def __init__(self, latent_dim: int, action_dim: int, noise: float) -> None:
+        super().__init__(latent_dim, action_dim)
+        self.noise = noise
+
+    def forward(self, z: Tensor) -> Tensor:
+        return super().forward(z + self.noise * torch.randn_like(z) if self.training else z)
+
+
+def policy_and_decoder(args: Args, size: int, action_dim: int) -> tuple[Any, Any]:
+    """The networks of stages 2 and 3, in place of the paper's; `TrainedRun` calls this too."""
+    policy = StridedEncoder(3 * 3, args.policy_scale, size, args.latent_dim)
+    return policy, NoisyDecoder(args.latent_dim, action_dim, args.decoder_noise)
+
+
+# --- end method ---
+
+
+# --- method: loss ---
+FIELDS = ["frames", "masks"]  # what of a batch `model_inputs` looks at
+
+
+def model_inputs(batch: Batch, args: Args) -> Tensor:
+    """The frames t and t+k, (B, 2, 4, H, W) in [0, 1]: the agent on black, and its mask."""
+    frames, masks = (torch.stack([batch[name][:, 2], batch[name][:, -1]], dim=1) for name in FIELDS)
+    masks = unpack_masks(masks, frames.shape[-2])
+    return torch.cat([(normalise(frames).contiguous() + 0.5) * masks, masks], dim=2)
+
+
+def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
+    """Squared error of the predicted change, scaled so that predicting no change gives about 1."""
+    change = model.change(model_inputs(batch, args))
+    error = model.predict(model.idm(change)).float() - change
+    return {"loss": error.square().sum(1).mean() / args.latent_dim}
+
+
+def world_model(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
+    """Rows of images (B, 3, H, W): both masked frames, and their true and predicted change (gray: none)."""
+    pair = model_inputs(batch, args)
+    rows = {"o(t)": pair[:, 0, :3] - 0.5, "o(t+k)": pair[:, 1, :3] - 0.5}
+    for name, change in {"change": model.change(pair), "predicted": model.predict(model.infer(pair))}.items():
+        colors = (change * model.scale).unflatten(1, (4, args.grid_size, args.grid_size))[:, :3]
+        rows[name] = F.interpolate(4 * colors, pair.shape[-1]).clamp(-0.5, 0.5)
+    return rows
+
+
+# --- end method ---
+
+
+def encode(model: nn.Module, batch: Batch, args: Args) -> Tensor:
+    """The latent action (B, d_z) of each transition in a batch."""
+    return model.infer(model_inputs(batch, args))
+
+
+def predict_latents(policy: nn.Module, frames: Tensor) -> Tensor:
+    """The policy's latent actions (B, d_z) from windows, uint8 (B, F, H, W, 3), of which it sees the current stack."""
+    return policy(normalise(frames[:, CURRENT]).flatten(1, 2))
+
+
+def train(
+    run: Run,
+    args: Args,
+    stage: str,
+    model: nn.Module,
+    loss_fn: Callable[[Batch], dict[str, Tensor]],
+    batches: Callable[..., Iterator[Batch]],
+    probe: Callable[[], dict[str, Any]] = dict,
+) -> None:
+    """Trains one stage to its end, from where it was saved last; AdamW at the rate of `schedule`.
+
+    Args:
+        stage: the word before a hyphen names its arguments: decoder-5000 has --decoder-updates, -lr and -clip.
+        loss_fn: a batch to what is logged, by name; `loss` is minimised.
+        batches: to batches from number `start` on.
+        probe: further numbers to log, which are measured ten times.
+    """
+    word = stage.partition("-")[0]
+    updates, lr, clip = (getattr(args, f"{word}_{name}") for name in ("updates", "lr", "clip"))
+    updates = updates or round(getattr(args, f"{word}_epochs") * run.transitions / args.batch_size)
+    device, saved = next(model.parameters()).device, run.load(stage) or {"step": 0, "seconds": 0.0}
+    optimizer = torch.optim.AdamW(model.parameters(), lr, weight_decay=args.weight_decay, fused=True)
+    if start := saved["step"]:
+        model.load_state_dict(saved["model"])
+        if start < updates:
+            optimizer.load_state_dict(saved["optimizer"])
+    if args.compile:
+        loss_fn = torch.compile(loss_fn, dynamic=False)
+
+    model.train()
+    sums: dict[str, Tensor] = {}
+    logged, log_time = start, time.monotonic()
+    save_time, begin = log_time, log_time - saved["seconds"]
+    bar = tqdm(range(start, updates), stage, updates, initial=start, unit="update", disable=None)  # in terminals only
+    for step, batch in zip(bar, batches(start=start)):
+        seed_update(args.seed, step)  # random numbers in a loss follow from the update, also after a kill
+        optimizer.param_groups[0]["lr"] = lr * schedule(args, stage, step, updates)
+        with autocast(device):
+            logs = loss_fn(batch)
+        optimizer.zero_grad()
+        logs["loss"].backward()
+        logs["gradient"] = nn.utils.clip_grad_norm_(model.parameters(), clip)
+        optimizer.step()
+        sums = {name: sums.get(name, 0) + value.detach() for name, value in logs.items()}
+
+        done, now = step + 1, time.monotonic()
+        is_tenth = done * 10 // updates > step * 10 // updates
+        if done % args.log_every and not is_tenth:
+            continue
+        values = {name: total.item() / (done - logged) for name, total in sums.items()}
+        bar.set_postfix(loss=values["loss"])
+        run.log(stage, done, values | {"samples_per_s": args.batch_size * (done - logged) / (now - log_time)})
+        if is_tenth and (found := probe()):
+            run.log(stage, done, found)
+        if done == updates or now - save_time > 60 * args.checkpoint_minutes:
+            state = {"model": model.state_dict(), "step": done, "seconds": now - begin}
+            run.save(stage, state | ({"optimizer": optimizer.state_dict()} if done < updates else {}))
+            save_time = now
+        sums, logged, log_time = {}, done, time.monotonic()
+    model.eval()
+
+
+def main(args: Args) -> None:
+    device = get_device(args.device)
+    train_set, test_set = open_split(args, "train", FIELDS), open_split(args, "test", FIELDS)
+    run = Run(args, defaults(args.env, args.quick), __file__, train_set)
+    if run.is_finished(args):
+        return
+    evaluation.check(train_set, test_set, args)
+    size, action_dim = train_set.image_size, train_set.meta["action_dim"]
+    batches = partial(shuffled, train_set, batch_size=args.batch_size, seed=args.seed, device=device)
+
+    # All networks begin here: later, their random numbers would depend on what a resumed run has left to do.
+    torch.manual_seed(args.seed)
+    policy = Encoder(3 * 3, args.policy_scale, size, args.latent_dim)
+    decoder = ActionDecoder(args.latent_dim, action_dim or 1)  # without actions it is never trained
+    # --- method: stages ---
+    policy, decoder = policy_and_decoder(args, size, action_dim or 1)
+    model = LatentActionModel(args, size, action_dim)
+    train_set.offset = test_set.offset = args.offset
+    of_lam = partial(batches, FIELDS)
+
+    # Scale z to a root mean square of about 1, however large and fast the agent is.
+    changes = model.change(model_inputs(train_set.batch(train_set.some(500), None, FIELDS), args))
+    model.scale.copy_((changes.square().sum(1).mean() / args.latent_dim).sqrt())
+    if not model.scale:
+        raise UserError(f"{train_set.folder}: nothing moves inside the {args.mask_source} masks; are they empty?")
+    # --- end method ---
+    for network in (policy, decoder, model):
+        network.apply(orthogonal_init).to(device, memory_format=torch.channels_last)
+
+    # Stage 1: a latent action model, from video alone; and how well a linear map reads the true actions from its own.
+    draw = partial(pictures.held_out, run.dir / "world_model.png", partial(world_model, model.eval(), args=args))
+    draw(test_set, FIELDS, device)  # of an untrained model: so that an error in it shows now, not after training
+    probe = partial(evaluation.probe, partial(encode, model, args=args), train_set, test_set, FIELDS, device)
+    run.once("untrained", partial(probe, most=10 * args.probe_size))
+    interim_probe = partial(probe, most=args.probe_size, control=False)
+    train(run, args, "lam", model, partial(lam_loss, model, args=args), of_lam, interim_probe)
+    run.once("trained", partial(probe, most=10 * args.probe_size))
+    draw(test_set, FIELDS, device)
+    pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
+    if args.stages == "lam":
+        run.close()
+        return
+
+    # Stage 2: a policy that predicts those latent actions from the current frames alone.
+    def policy_loss(batch: Batch) -> dict[str, Tensor]:
+        with torch.no_grad():
+            z = encode(model, batch, args)
+        return {"loss": F.mse_loss(predict_latents(policy, batch["frames"]).float(), z.float())}
+
+    train(run, args, "policy", policy, policy_loss, partial(batches, {"frames", *FIELDS}))
+
+    # Stage 3: a small decoder to true actions, from a few labels; then the decoded policy acts on held-out backgrounds.
+    def decoder_loss(decoder: nn.Module, rows: Batch) -> dict[str, Tensor]:
+        return {"loss": F.mse_loss(decoder(rows["z"]).float(), rows["action"])}
+
+    def act(decoder: nn.Module, frames: Tensor) -> Tensor:
+        return decoder(predict_latents(policy, frames))
+
+    for count in run.budgets_left(args) if action_dim else ():
+        t, of_budget = train_set.labelled(count, args.seed), copy.deepcopy(decoder)
+        policy_output = partial(evaluation.outputs, lambda batch: predict_latents(policy, batch["frames"]))
+        rows = {
+            "z": policy_output(train_set, ["frames"], t, device),
+            "action": torch.from_numpy(train_set.rows["action"][t]),
+        }
+        of_rows = partial(random_rows, rows, batch_size=args.batch_size, seed=args.seed, device=device)
+        train(run, args, f"decoder-{count}", of_budget, partial(decoder_loss, of_budget), of_rows)
+        run.evaluate(count, partial(evaluation.rollout, partial(act, of_budget), test_set, args, device))
+    pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
+    run.close()
+
+
+if __name__ == "__main__":
+    main(tyro.cli(Args, default=defaults(*env_and_quick(sys.argv[1:], Args.env)), description=__doc__))
