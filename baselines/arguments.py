@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, Any, ClassVar, Literal
 
 import torch
 import tyro
@@ -71,9 +71,14 @@ class Args:
     """W&B team or user; None: WANDB_ENTITY, or your default"""
     capture_video: bool = False
     """save the first evaluation episodes as policy-<labels>.mp4, also of a finished run"""
+    encoder: Literal["impala", "strided"] = field(default="impala", kw_only=True)
+    """impala: the paper's; strided: that of linear_lam.py, with its augmentation"""
+    swap_backgrounds: bool = field(default=False, kw_only=True)
+    """give most labelled samples the surroundings of another train frame, outside the agent's mask"""
+    mask_source: str = field(default="gt", kw_only=True)
+    """masks of --swap-backgrounds. gt: the simulator's; sam or others: of make_masks.py"""
 
-    # Not flags here, but common/ reads them.
-    mask_source: ClassVar[str] = "gt"
+    # Not a flag here, but common/ reads it.
     stages: ClassVar[str] = "all"
 
 

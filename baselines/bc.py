@@ -36,7 +36,7 @@ def main(args: Args) -> None:
 
     for count in run.budgets_left(args):
         torch.manual_seed(args.seed)
-        policy = Policy(train_set, args.policy_scale, args.latent_dim, device)
+        policy = Policy(train_set, args.policy_scale, args.latent_dim, device, args.encoder)
         labelled = train_set.labelled(count, args.seed)
         fit(run, args, f"policy-{count}", policy, partial(labelled_batches, train_set, labelled, args, device))
         run.evaluate(count, partial(evaluation.rollout, policy, test_set, args, device))

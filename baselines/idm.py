@@ -95,8 +95,8 @@ def main(args: Args) -> None:
 
     for count in run.budgets_left(args):
         torch.manual_seed(args.seed)
-        policy = Policy(train_set, args.policy_scale, args.latent_dim, device)
-        idm = InverseDynamics(train_set, args.idm_scale, args.latent_dim, device)
+        policy = Policy(train_set, args.policy_scale, args.latent_dim, device, args.encoder)
+        idm = InverseDynamics(train_set, args.idm_scale, args.latent_dim, device, args.encoder)
         labelled = train_set.labelled(count, args.seed)
 
         fit(run, args, f"idm-{count}", idm, partial(labelled_batches, train_set, labelled, args, device))

@@ -1,4 +1,4 @@
-"""The networks, schedule and training loop of masklam.py, verbatim; tests/test_baselines.py keeps them so.
+"""The networks, schedule and training loop of masklam.py and linear_lam.py, verbatim; a test keeps them so.
 
 A copy, so that editing a method script does not change the baselines that it is compared with.
 """
@@ -61,6 +61,42 @@ class ActionDecoder(nn.Sequential):
     def __init__(self, latent_dim: int, action_dim: int, hidden_dim: int = 256) -> None:
         layers = [nn.Linear(latent_dim, hidden_dim), nn.ReLU(), nn.Linear(hidden_dim, hidden_dim), nn.ReLU()]
         super().__init__(*layers, nn.Linear(hidden_dim, action_dim))
+
+
+def random_overlay(x: Tensor, strength: float = 0.4) -> Tensor:
+    """Adds another sample of (B, C, H, W), rotated and recolored. Unlike a new background, it hides no object."""
+    thirds = x.roll(len(x) // 2, 0).tensor_split(3)
+    others = torch.cat([third.rot90(turns, (2, 3)) for turns, third in enumerate(thirds, start=1)])
+    return x.addcmul(others, strength * torch.randn(*x.shape[:2], 1, 1, device=x.device))
+
+
+def random_shift(x: Tensor, pixels: int = 2) -> Tensor:
+    """Shifts each sample of (B, C, H, W) by up to so many pixels, repeating its border."""
+    count, channels, size, _ = x.shape
+    shift = torch.randint(-pixels, pixels + 1, (2, count, 1), device=x.device)
+    rows, columns = (torch.arange(size, device=x.device) + shift).clamp(0, size - 1)
+    rows = rows + size * torch.arange(count, device=x.device)[:, None]
+    index = rows[:, :, None] * size + columns[:, None, :]
+    return F.embedding(index, x.movedim(1, -1).reshape(-1, channels)).movedim(-1, 1)
+
+
+class StridedEncoder(nn.Sequential):
+    """Four strided convolutions with batch norm, then an MLP: (B, in_channels, size, size) to (B, out_dim).
+
+    In training mode it augments its input.
+    """
+
+    def __init__(self, in_channels: int, scale: int, size: int, out_dim: int) -> None:
+        layers: list[nn.Module] = []
+        for channels in (16 * scale, 32 * scale, 48 * scale, 64 * scale):
+            convolution = nn.Conv2d(in_channels, channels, 3, stride=2, padding=1, bias=False)
+            layers += [convolution, nn.BatchNorm2d(channels), nn.ReLU()]
+            in_channels = channels
+        hidden = nn.Linear(in_channels * math.ceil(size / 16) ** 2, 256)
+        super().__init__(*layers, nn.Flatten(), hidden, nn.ReLU(), nn.Linear(256, out_dim))
+
+    def forward(self, x: Tensor) -> Tensor:
+        return super().forward(random_shift(random_overlay(x)) if self.training else x)
 
 
 def orthogonal_init(module: nn.Module) -> None:

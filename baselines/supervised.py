@@ -11,10 +11,12 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from baselines.arguments import Args
-from baselines.skeleton import ActionDecoder, Encoder, orthogonal_init, train
+from baselines.skeleton import ActionDecoder, Encoder, StridedEncoder, orthogonal_init, train
 from common.cli import UserError
 from common.data import Batch, Dataset, ahead, normalise, open_split
 from common.run import Run
+
+SWAP_PROBABILITY = 0.75
 
 
 class Policy(nn.Module):
@@ -22,9 +24,12 @@ class Policy(nn.Module):
 
     seen: tuple[int, ...] = (0, 1, 2)  # of a window's frames t-2, t-1, t, t+1
 
-    def __init__(self, dataset: Dataset, scale: int, latent_dim: int, device: torch.device) -> None:
+    def __init__(
+        self, dataset: Dataset, scale: int, latent_dim: int, device: torch.device, encoder: str = "impala"
+    ) -> None:
         super().__init__()
-        self.encoder = Encoder(3 * len(self.seen), scale, dataset.image_size, latent_dim)
+        network = StridedEncoder if encoder == "strided" else Encoder
+        self.encoder = network(3 * len(self.seen), scale, dataset.image_size, latent_dim)
         self.decoder = ActionDecoder(latent_dim, dataset.meta["action_dim"])
         self.apply(orthogonal_init).to(device, memory_format=torch.channels_last)  # type: ignore[call-overload]
 
@@ -35,10 +40,23 @@ class Policy(nn.Module):
 
 def open_labelled(args: Args) -> tuple[Dataset, Dataset]:
     """The train and test splits. UserError if they have no actions."""
-    train_set = open_split(args, "train", ["frames"])
+    train_set = open_split(args, "train", ["frames", "masks"] if args.swap_backgrounds else ["frames"])
     if "action" not in train_set.rows:
         raise UserError(f"{train_set.folder} has no actions, which the baselines learn from")
     return train_set, open_split(args, "test", ["frames"])
+
+
+def swap_backgrounds(frames: np.ndarray, dataset: Dataset, t: np.ndarray, rng: np.random.Generator) -> None:
+    """Replaces all but the agent in most windows (B, F, H, W, 3) of the transitions t, in place.
+
+    The new surroundings come from any train episode, rotated so that the agent in them is not taken for the real one.
+    """
+    masks = dataset.batch(t, None, ["masks"])["masks"].numpy()
+    outside = np.unpackbits(~masks, axis=-1).view(bool).reshape(*frames.shape[:-1], 1)
+    outside[rng.random(len(t)) >= SWAP_PROBABILITY] = False
+    others = dataset.batch(np.sort(rng.choice(dataset.transitions, len(t))), None, ["frames"])["frames"].numpy()
+    others = others[rng.permutation(len(t))].view("V3")  # whole pixels are copied faster than bytes
+    np.copyto(frames.view("V3"), np.rot90(others, int(rng.integers(1, 4)), axes=(2, 3)), where=outside)
 
 
 def labelled_batches(
@@ -47,8 +65,12 @@ def labelled_batches(
     """Endless batches from number `start` on, drawn with replacement: there may be fewer labels than a batch holds."""
 
     def load(number: int) -> Batch:
-        t = np.random.default_rng([args.seed, number]).choice(labelled, args.batch_size)
-        return dataset.batch(np.sort(t), None, ["frames", "action"], pin=device.type == "cuda")
+        rng = np.random.default_rng([args.seed, number])
+        t = np.sort(rng.choice(labelled, args.batch_size))
+        batch = dataset.batch(t, None, ["frames", "action"], pin=device.type == "cuda")
+        if args.swap_backgrounds:
+            swap_backgrounds(batch["frames"].numpy(), dataset, t, rng)
+        return batch
 
     return ahead(load, itertools.count(start), device)
 
