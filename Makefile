@@ -17,7 +17,7 @@ endif
 # Threads that wait for their turn in a loop would slow down whatever else runs on the machine, and be slowed down by it.
 export OMP_WAIT_POLICY = passive
 
-.PHONY: install quickstart quickstart-lapo quickstart-masklam test lint clean
+.PHONY: install quickstart quickstart-lapo quickstart-masklam policy test lint clean
 
 install: $(INSTALLED)
 
@@ -50,6 +50,10 @@ ifeq ($(MASKS),sam)
 	$(HALF_THE_CORES) $(BIN)/python make_masks.py --env cheetah-run --data-dir data/quickstart --render distractor --distill
 endif
 	$(BIN)/python masklam.py $(QUICK) --mask-source $(MASKS)
+
+# A door-open policy from two labelled episodes, beside the baselines. FLAGS="--backgrounds synthetic" skips DAVIS.
+policy: $(INSTALLED)
+	$(BIN)/python -m benchmarks.few_labels --datasets door-open --methods LinearLAM BC IDM --episodes 2 --seeds 1 $(FLAGS)
 
 test: $(INSTALLED)
 	$(BIN)/python -m pytest --numprocesses 2 --dist loadfile --no-loadscope-reorder

@@ -152,9 +152,12 @@ class Dataset:
         """`count` transitions, sorted: whole episodes in random order, the last one cut short."""
         if count > len(self.transitions):
             raise UserError(f"{self.folder} has only {len(self.transitions):,} transitions, not {count:,} to label")
+        return np.sort(np.concatenate(self.labelling_order(seed))[:count])
+
+    def labelling_order(self, seed: int) -> list[np.ndarray]:
+        """The transitions of each episode, in the order in which episodes get labels."""
         order = np.random.default_rng([seed, 0x1ABE1]).permutation(len(self.episode_start) - 1)
-        episodes = [np.arange(self.episode_start[i], self.episode_start[i + 1] - 1) for i in order]
-        return np.sort(np.concatenate(episodes)[:count])
+        return [np.arange(self.episode_start[i], self.episode_start[i + 1] - 1) for i in order]
 
     def read(self, name: str, index: np.ndarray, pin: bool = False) -> torch.Tensor:
         """Windows of frames or masks at `index` (B, F), sorted by shard: uint8 (B, F, ...)."""
