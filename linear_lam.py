@@ -237,7 +237,7 @@ class LatentActionModel(nn.Module):
         """The latent action (B, d_z)."""
         return self.idm(self.change(pair))
 
-    def predict(self, z: Tensor) -> Tensor:
+    def reconstruct(self, z: Tensor) -> Tensor:
         """The change (B, 4 G G). Tied weights keep z in its units, so mask noise stays small beside real motion."""
         return z @ self.idm.weight
 
@@ -312,7 +312,7 @@ def model_inputs(batch: Batch, args: Args) -> Tensor:
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Squared error of the predicted change, scaled so that predicting no change gives about 1."""
     change = model.change(model_inputs(batch, args))
-    error = model.predict(model.idm(change)).float() - change
+    error = model.reconstruct(model.idm(change)).float() - change
     return {"loss": error.square().sum(1).mean() / args.latent_dim}
 
 
@@ -320,7 +320,7 @@ def world_model(model: LatentActionModel, batch: Batch, args: Args) -> dict[str,
     """Rows of images (B, 3, H, W): both masked frames, and their true and predicted change (gray: none)."""
     pair = model_inputs(batch, args)
     rows = {"o(t)": pair[:, 0, :3] - 0.5, "o(t+k)": pair[:, 1, :3] - 0.5}
-    for name, change in {"change": model.change(pair), "predicted": model.predict(model.infer(pair))}.items():
+    for name, change in {"change": model.change(pair), "predicted": model.reconstruct(model.infer(pair))}.items():
         colors = (change * model.scale).unflatten(1, (4, args.grid_size, args.grid_size))[:, :3]
         rows[name] = F.interpolate(4 * colors, pair.shape[-1]).clamp(-0.5, 0.5)
     return rows
