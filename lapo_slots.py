@@ -47,6 +47,9 @@ from sklearn.pipeline import make_pipeline
 
 from common.cli import UserError
 from common.data import Dataset
+from common.dino_weights import pretrained_vit
+from common.frame_cache import cache_frames
+from common.masks import unpack_masks
 
 # --- end method ---
 
@@ -103,7 +106,7 @@ class Args:
     dino_weights: Literal["pretrained", "random"] = "pretrained"
     """pretrained: those of the Hugging Face hub; random: to try the code"""
     dino_checkpoint: Path | None = None
-    """a file with its weights, timm's or that of DINOv2's authors, instead"""
+    """a file with its weights instead: the hub's model.safetensors, timm's, or the .pth of DINOv2's authors"""
     dino_image_size: int = 224
     """height and width of the frames for it; a multiple of its patches' 14 pixels"""
     slots_updates: Annotated[int, tyro.conf.arg(aliases=["--slot-updates"])] = 25_000
@@ -138,6 +141,10 @@ class Args:
     """hidden units of IDM and FDM"""
     lam_blocks: int = 3
     """residual blocks of IDM and FDM"""
+    dino_antialias: bool = False
+    """resize DINOv2's position embeddings with antialiasing, as timm does and the transformers library does not"""
+    cache_gb: float = 4.0
+    """keep a split's DINOv2 features, and later its chosen slots, in memory if they take at most so many GB"""
     # --- end method ---
     probe_size: int = 10_000
     """transitions of each split for the NMSE during stage 1; before and after ten times as many, which lowers it"""
@@ -179,10 +186,10 @@ DCS: dict[str, Any] = {"batch_size": 256, "lam_epochs": 1, "lam_lr": 3e-4, "poli
 DCS |= {"lam_clip": 1.0, "policy_clip": 1.0, "decoder_clip": math.inf}
 DMW = DCS | {"batch_size": 128, "lam_epochs": 4, "lam_lr": 1.5e-4, "policy_epochs": 4, "policy_lr": 1.5e-4}
 DMW |= {"num_slots": 3}
-QUICK = {"dino_model": "test_vit", "dino_weights": "random", "dino_image_size": 128, "slot_dim": 64}
+QUICK = {"dino_model": "vit_small_patch14_dinov2.lvd142m", "dino_image_size": 112, "slot_dim": 64}
 QUICK |= {"slots_updates": 300, "slots_lr": 1e-3, "slots_warmup": 50, "renderer_dim": 256, "lam_labels": 5000}
 QUICK |= {"lam_dim": 256, "lam_updates": 1000, "policy_scale": 1, "policy_updates": 300, "policy_lr": 1e-3}
-QUICK |= {"batch_size": 32, "decoder_updates": 2000, "num_labels": (5000,), "probe_size": 1000, "eval_episodes": 4}
+QUICK |= {"batch_size": 32, "decoder_updates": 2000, "num_labels": (5000,), "probe_size": 300, "eval_episodes": 4}
 QUICK |= {"eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
 QUICK_DMW = {"policy_updates": 200, "eval_steps": 250}
 
@@ -269,19 +276,24 @@ class Dino:
     """
 
     def __init__(self, args: Args) -> None:
-        options: dict[str, Any] = {"img_size": args.dino_image_size, "pretrained": args.dino_weights == "pretrained"}
-        if args.dino_checkpoint:
-            options |= {"pretrained": True, "pretrained_cfg_overlay": {"file": str(args.dino_checkpoint)}}
+        # A quick run with timm's toy model only tries the code, and needs no download.
+        is_random = args.dino_weights == "random" or (args.quick and args.dino_model == "test_vit")
+        pretrained = bool(args.dino_checkpoint) or not is_random
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(0)  # random weights are the same wherever the run goes on or is used
             try:
-                vit = timm.create_model(args.dino_model, **options)
+                if pretrained:
+                    vit = pretrained_vit(
+                        args.dino_model, args.dino_image_size, args.dino_checkpoint, args.dino_antialias
+                    )
+                else:
+                    vit = timm.create_model(args.dino_model, img_size=args.dino_image_size)
             except Exception as error:  # no network, no such file, or a damaged one
                 raise UserError(
                     f"{args.dino_checkpoint or args.dino_model}: no weights ({type(error).__name__}); check "
                     "--dino-model, or get them from the Hugging Face hub or DINOv2's authors for --dino-checkpoint FILE"
                 ) from error
-        if not options["pretrained"]:
+        if not pretrained:
             print(f"{args.dino_model} has random weights, to try the code: the results say nothing about the method")
         device = get_device(args.device)
         self.vit = vit.eval().requires_grad_(False).to(device)
@@ -444,7 +456,9 @@ class LatentActionModel(nn.Module):
 
     @torch.no_grad()
     def first_slot(self, window: Tensor) -> Tensor:
-        """The first slot (B, 2, D) of the frames t and t+k."""
+        """The first slot (B, 2, D) of the frames t and t+k; of windows of frames, or of cached slots (B, F, D)."""
+        if window.ndim == 3:
+            return window[:, [2, -1]]
         return self.extract(window[:, [2, -1]])[0][:, :, 0]
 
     def infer(self, window: Tensor) -> Tensor:
@@ -464,8 +478,21 @@ FIELDS = ["frames"]  # what of a batch `model_inputs` looks at
 
 
 def model_inputs(batch: Batch, args: Args) -> Tensor:
-    """What the networks see of a batch: windows (B, F, 3, H, W)."""
+    """What the networks see of a batch: windows (B, F, 3, H, W), or their chosen slots (B, F, D) once cached."""
+    if "cached" in batch and batch["cached"].ndim == 3:
+        return batch["cached"].float()
     return normalise(batch["frames"])
+
+
+def dino_outputs(model: LatentActionModel, batch: Batch, args: Args) -> Tensor:
+    """Features and keys (B, F, 2, N, F') of windows. Until the slot is chosen, these are what the cache holds."""
+    return batch["cached"].float() if "cached" in batch else torch.stack(model.dino(model_inputs(batch, args)), dim=2)
+
+
+def chosen_slots(model: LatentActionModel, batch: Batch, args: Args) -> Tensor:
+    """The first slot (B, F, D) of windows. Features are rounded as in the cache, which a resumed run may not have."""
+    features = dino_outputs(model, batch, args)[:, :, 0].half().float()
+    return model.slots.extract(features)[0][:, :, 0]
 
 
 def temporal_similarity(keys: Tensor, temperature: float) -> Tensor:
@@ -482,7 +509,7 @@ def temporal_similarity(keys: Tensor, temperature: float) -> Tensor:
 
 def slots_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Squared error of the decoded features, plus the weighted cross-entropy to the temporal similarity."""
-    features, keys = model.dino(model_inputs(batch, args))  # a window of four frames is a clip
+    features, keys = dino_outputs(model, batch, args).unbind(dim=2)  # a window of four frames is a clip
     decoded, logits = model.slots(features)
     with torch.autocast(features.device.type, enabled=False):
         target = temporal_similarity(keys, args.similarity_temperature)
@@ -499,9 +526,13 @@ def rank_slots(
 
     Returns `nmse` of each slot, relative to the variance of these actions, and their `order`, the best one first.
     """
-    slots = evaluation.outputs(
-        lambda batch: model.extract(model_inputs(batch, args)[:, 2])[0], train_set, FIELDS, t, device
-    )
+
+    def slots_at_t(batch: Batch) -> Tensor:
+        if "cached" in batch:
+            return model.slots.extract(batch["cached"][:, 2, 0].float())[0]
+        return model.extract(model_inputs(batch, args)[:, 2])[0]
+
+    slots = evaluation.outputs(slots_at_t, train_set, FIELDS, t, device)
     actions, episodes = train_set.rows["action"][t], train_set.episode_of(t)
     folds = GroupKFold(min(args.probe_folds, len(np.unique(episodes))))
     components = min(args.pca_components, args.slot_dim)
@@ -513,6 +544,30 @@ def rank_slots(
     return {"order": np.argsort(scores).tolist(), "nmse": scores}
 
 
+def slot_overlap(model: LatentActionModel, test_set: Dataset, args: Args, device: torch.device) -> dict[str, Any]:
+    """How well the chosen slot covers the agent in held-out frames; a pixel belongs to the slot that attends most."""
+
+    def count_pixels(batch: Batch) -> Tensor:
+        _, attention = model.extract(model_inputs(batch, args)[:, 2])
+        side = math.isqrt(attention.shape[-1])
+        owner = F.interpolate(attention.unflatten(-1, (side, side)), test_set.image_size, mode="bilinear").argmax(1)
+        regions = F.one_hot(owner, args.num_slots).movedim(-1, 1).float()
+        agent = unpack_masks(batch["agent"][:, 2], test_set.image_size)
+        return torch.stack([regions, regions * agent], dim=1).sum((3, 4))
+
+    t = test_set.some(args.probe_size)
+    area, on_agent = evaluation.outputs(count_pixels, test_set, [*FIELDS, "agent"], t, device).unbind(1)  # (N, K)
+    iou = on_agent.sum(0) / (area.sum(0) + on_agent.sum() - on_agent.sum(0)).clamp(min=1)
+    agent_pixels = on_agent.sum(1)
+    return {
+        "iou": iou[0].item(),
+        "iou_per_slot": iou.tolist(),
+        "iou_of_whole_frame": (on_agent.sum() / area.sum()).item(),
+        "recall": (on_agent[:, 0].sum() / agent_pixels.sum().clamp(min=1)).item(),
+        "frames_with_agent": ((on_agent[:, 0] > agent_pixels / 2).sum() / (agent_pixels > 0).sum().clamp(min=1)).item(),
+    }
+
+
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Mean squared error of the predicted slot at t+k."""
     slots = model.first_slot(model_inputs(batch, args))
@@ -521,8 +576,8 @@ def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Te
 
 def world_model(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Rows of pictures (B, 3, H, W): a slot is no picture, so the one whose slot is nearest to the predicted one."""
-    window = model_inputs(batch, args)
-    shown, slots = window[:, [2, -1]], model.first_slot(window)
+    shown = normalise(batch["frames"][:, [2, -1]])
+    slots = model.first_slot(model_inputs(batch, args))
     nearest = torch.cdist(model.predict(slots), slots.flatten(0, 1)).argmin(1)
     return {"o(t)": shown[:, 0], "o(t+k)": shown[:, 1], "nearest to\nprediction": shown.flatten(0, 1)[nearest]}
 
@@ -634,6 +689,9 @@ def main(args: Args) -> None:
 
     # First, slots that follow objects through clips of four frames.
     model.slots.apply(orthogonal_init).to(device)
+    cache = partial(cache_frames, max_gb=args.cache_gb, device=device)
+    if "slots" not in run.result:
+        cache(train_set, partial(dino_outputs, model, args=args), (2, model.dino.patches, model.dino.dim))
     train(run, args, "slots", model.slots, partial(slots_loss, model, args=args), partial(batches, FIELDS))
 
     # Then the slot that tells most about the actions becomes the first one. From here on each frame is seen on its own:
@@ -642,8 +700,13 @@ def main(args: Args) -> None:
     run.once("slots", partial(rank_slots, model, train_set, labelled, args, device))
     model.slots.initial.data = model.slots.initial[run.result["slots"]["order"]].detach()
     pictures.held_out(run.dir / "slots.png", partial(attended, model, args=args), test_set, FIELDS, device)
+    if test_set.has_masks:
+        run.once("slot_overlap", partial(slot_overlap, model, test_set, args, device))
 
     # Last, LAPO on that slot of the frames t and t+k.
+    if not any(name.startswith("decoder-") for name in run.result["stages"]):  # further label budgets need no slots
+        for dataset in (train_set, test_set):
+            cache(dataset, partial(chosen_slots, model, args=args), (args.slot_dim,))
     train_set.offset = test_set.offset = args.offset
     of_lam = partial(batches, FIELDS)
     torch.manual_seed(args.seed)  # as if nothing had been trained: a resumed run begins with the same weights

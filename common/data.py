@@ -107,6 +107,7 @@ class Dataset:
         if actions and self.meta["action_dim"]:
             self.rows["action"] = self.load("action").clip(-1, 1)  # as the environments do
         self.offset = 1  # k of the windows for which `batch` is given none; a method may change it
+        self.cached: np.ndarray | None = None  # a row for each frame, from common/frame_cache.py
 
     @functools.cached_property
     def transitions(self) -> np.ndarray:
@@ -175,6 +176,10 @@ class Dataset:
             result = found if result is None else result | found
         return result
 
+    def read_cached(self, index: np.ndarray) -> Batch:
+        """Windows of `cached`, if there is a cache. Code that edits a batch's frames must edit or drop these too."""
+        return {} if self.cached is None else {"cached": torch.from_numpy(self.cached[index])}
+
     def batch(self, t: np.ndarray, k: np.ndarray | None, fields: Iterable[str], pin: bool = False) -> Batch:
         """What `fields` name of the transitions t, int64 (B,), sorted: windows of frames, masks, agent; `rows` at t.
 
@@ -187,10 +192,11 @@ class Dataset:
         if k is not None:
             index = np.concatenate([index, (t + k)[:, None] + np.arange(-2, 1)], axis=1)
         index = np.maximum(index, self.episode_start[self.episode_of(t)][:, None])
-        return {
+        batch = {
             name: torch.from_numpy(self.rows[name][t]) if name in self.rows else self.read(name, index, pin)
             for name in fields
         }
+        return batch | self.read_cached(index) if "frames" in batch else batch
 
 
 def open_split(args: Any, split: str, fields: Iterable[str]) -> Dataset:

@@ -62,7 +62,7 @@ def action_variance(train_set: Dataset) -> float:
 
 def without_future(batch: Batch) -> Batch:
     """The batch with the frame and masks of time t in place of all later ones."""
-    windows = {name: batch[name].clone() for name in ("frames", "masks", "agent") if name in batch}
+    windows = {name: batch[name].clone() for name in ("frames", "masks", "agent", "cached") if name in batch}
     for window in windows.values():
         window[:, 3:] = window[:, 2:3].clone()
     return batch | windows
@@ -96,6 +96,8 @@ def shares(
             agents = unpack_masks(a["agent"] | b["agent"], test_set.image_size).movedim(2, -1) > 0  # (B, F, H, W, 1)
             new_background = a | {"frames": torch.where(agents, a["frames"], b["frames"])}
             new_agent = b | {"frames": torch.where(agents, b["frames"], a["frames"])}
+            for composite in (new_background, new_agent):
+                composite.pop("cached", None)
             z = infer(a)
             moves.append(torch.stack([(infer(c) - z).square().sum(1) for c in (new_background, new_agent, b)]).cpu())
     background, agent, total = torch.cat(moves, dim=1).double().clamp(min=1e-12).numpy()

@@ -284,6 +284,8 @@ def translate_args(old: Json) -> Json:
     values.pop("lam_from", None)  # such a run has its own copy of the weights
     if old["script"] in ("laom_labels", "lapo_slots"):
         values["lam_labels"] = old["lam_from"]["num_labels"] if "lam_from" in old else max(values["num_labels"])
+    if old["script"] == "lapo_slots":
+        values["dino_antialias"] = True  # its slots were trained on timm's resized position embeddings
     if values.get("input_mask") and commit_of(old) == "89433e0":  # not today's ablation, which masks the target too
         values["input_only_mask"] = values.pop("input_mask")
     if seconds := values.pop("max_offset_seconds", None):

@@ -4,15 +4,19 @@ import math
 from types import SimpleNamespace
 
 import numpy as np
+import planted
 import pytest
 import safetensors.torch
 import timm
 import torch
+from tiny_runs import run
 from torch import nn
 
 import lapo_slots
-from common.cli import UserError
+from common import dino_weights
+from common.cli import UserError, read_json
 from common.data import Dataset
+from common.run import read_metrics
 
 VIT = "vit_small_patch14_dinov2"
 
@@ -122,3 +126,58 @@ def test_latent_actions_look_ten_frames_ahead(data_dir):
     t = np.array([0, 14, 15, 20, 26])  # an episode has 26 frames
     seen = dataset.batch(t, None, ["frames"])["frames"][:, [2, -1]].numpy()
     np.testing.assert_array_equal(seen, frames[np.stack([t, [10, 24, 25, 25, 36]], axis=1)])
+
+
+@pytest.fixture(scope="module")
+def real_weights():
+    return dino_weights.download(VIT) or pytest.skip("facebook/dinov2-small cannot be downloaded")
+
+
+def test_real_features_are_those_of_the_transformers_library(real_weights):
+    """The values are the mean patch feature of its Dinov2Model (5.27.1), before the final norm."""
+    expected = pytest.approx([0.8028, 0.2507, 0.5512, -1.4281, 0.0573, -0.1220], abs=2e-3)
+    frame = torch.arange(192.0).sin().view(1, 3, 8, 8) / 2
+    quick = lapo_slots.defaults("push", quick=True)
+    quick.device = "cpu"
+    for network in (lapo_slots.Dino(quick), dino(dino_image_size=112, dino_checkpoint=real_weights)):
+        assert network(frame)[0][0].mean(0)[:6].tolist() == expected
+    assert dino(dino_image_size=112, dino_antialias=True)(frame)[0][0].mean(0)[:6].tolist() != expected
+
+
+def test_cached_and_uncached_runs_agree_with_real_dino(real_weights, tmp_path, monkeypatch):
+    """Losses, the chosen slot and all metrics, also those that edit the frames."""
+    planted.write(tmp_path / "data", train=4, test=2, length=10)
+    flags = f"--env planted --dino-model {VIT} --dino-image-size 28 --batch-size 4 --latent-dim 2 --log-every 1"
+    flags += " --slots-updates 3 --lam-updates 2 --policy-updates 2 --decoder-updates 1 --probe-size 10"
+    flags += " --lam-labels 40 --num-labels 40 --pca-components 2 --offset 3"
+    encode, frames_seen = lapo_slots.Dino.__call__, []
+
+    def counting(self, frames):
+        frames_seen[-1] += frames.shape[:-3].numel()
+        return encode(self, frames)
+
+    monkeypatch.setattr(lapo_slots.Dino, "__call__", counting)
+    results, losses = [], []
+    for gigabytes in ("0", "1"):
+        frames_seen.append(0)
+        run("lapo_slots", tmp_path, *flags.split(), "--cache-gb", gigabytes, "--variant", gigabytes)
+        folder = tmp_path / "runs/lapo_slots/planted" / gigabytes / "seed1"
+        results.append(read_json(folder / "result.json"))
+        losses.append([line["loss"] for line in read_metrics(folder)])
+    uncached, cached = results
+    assert losses[1] == pytest.approx(losses[0], rel=5e-3)
+    assert cached["slots"]["order"] == uncached["slots"]["order"]
+    for name in ("nmse", "nmse_without_future", "background_share", "agent_share"):
+        assert cached["trained"][name] == pytest.approx(uncached["trained"][name], rel=2e-2), name
+    assert frames_seen[1] < frames_seen[0] / 4
+
+
+@pytest.mark.parametrize(("order", "expected"), [([0, 1], 1), ([1, 0], 0)])
+def test_overlap_of_a_slot_that_is_the_agent(tmp_path, order, expected):
+    dataset = Dataset(planted.write(tmp_path, train=2, test=2), "planted", "test")
+    args = lapo_slots.Args(num_slots=2, probe_size=20)
+    agent = lapo_slots.unpack_masks(dataset.batch(dataset.some(20), None, ["agent"])["agent"][:, 2], 32).flatten(2)
+    model = SimpleNamespace(extract=lambda frames: (None, torch.cat([agent, 1 - agent], dim=1)[:, order]))
+    overlap = lapo_slots.slot_overlap(model, dataset, args, torch.device("cpu"))
+    assert overlap["iou"] == overlap["recall"] == overlap["frames_with_agent"] == expected
+    assert overlap["iou_of_whole_frame"] == pytest.approx(10**2 / 32**2)
