@@ -68,7 +68,7 @@ def make_page(page: Page, runs: pd.DataFrame, args: Args) -> None:
     for metric in ("normalised_paper", "normalised_data"):
         line_plots(page, f"labels-{metric}", unfold(methods, "policies"), "labels", metric, none)
     line_plots(page, "learning-curves", unfold(methods, "curve"), "samples", "nmse", none)
-    is_baseline = runs.script.isin(["lapo", "laom_labels", "laof", "lapo_slots"])
+    is_baseline = runs.script.isin(["lapo", "laom_labels", "laof", "lapo_slots", "linear_lam"])
     baselines = {"mask-dilation": with_settings(runs[is_baseline])}
     for name in SWEEPS:
         line_plots(page, name, with_settings(runs, name, "no-loss-mask"), name, "nmse", baselines.get(name, none))

@@ -20,6 +20,8 @@ METHODS = {
 # Rows that the paper does not have; they run only if --methods names them.
 EXTRA_METHODS = {
     "MaskLAM@SAM-distilled": "masklam.py --mask-source sam-distilled",
+    "LinearLAM@GT": "linear_lam.py",
+    "LinearLAM@SAM-distilled": "linear_lam.py --mask-source sam-distilled",
     "BC": "baselines.bc",
     "IDM": "baselines.idm",
 }

@@ -34,8 +34,13 @@ def settings_of(command: str) -> tuple[str, frozenset[str]]:
 
 NAMES = {settings_of(command): name for name, command in (ABLATIONS | METHODS).items()}
 NAMES["masklam", frozenset({DISTILLED})] = "MaskLAM@SAM-distilled"
+NAMES["linear_lam", frozenset()] = "LinearLAM@GT"
+NAMES["linear_lam", frozenset({"mask-source=sam"})] = "LinearLAM@SAM"
+NAMES["linear_lam", frozenset({DISTILLED})] = "LinearLAM@SAM-distilled"
 NAMES["bc", frozenset()] = "BC"
 NAMES["idm", frozenset()] = "IDM"
+NAMES["bc", frozenset({DISTILLED})] = "BC@SAM-distilled"
+NAMES["idm", frozenset({DISTILLED})] = "IDM@SAM-distilled"
 ORDER = [*METHODS, "BC", "IDM", *ABLATIONS]
 KNOWN = {one.partition("=")[0] for _, settings in NAMES for one in settings} | set(SWEEPS)  # others are notes
 
@@ -87,7 +92,7 @@ def read_run(folder: Path) -> dict[str, Any]:
     if distilled:
         known = frozenset(setting for setting in known if not setting.startswith("mask-source=")) | {DISTILLED}
         notes += [f"mask-source={mask_source}"] if mask_source not in ("gt", "sam") else []
-    elif result["script"] == "masklam" and mask_source != "gt":  # not MaskLAM@GT, even as an edited default
+    elif result["script"] in ("masklam", "linear_lam") and mask_source != "gt":  # not @GT, even as an edited default
         known |= {f"mask-source={mask_source}"}
     return {
         "folder": folder,

@@ -14,6 +14,7 @@ import pytest
 import tiny_runs
 import torch
 
+import export_latents
 import make_masks
 import masklam
 from common import evaluation, inference, pictures
@@ -106,6 +107,17 @@ def test_methods_that_need_no_masks(script, flags, folder):
         run.actions(frames)
     with pytest.raises(UserError, match="gt masks do not come from a distilled segmenter"):
         run.masks(frames)
+
+
+def test_linear_lam_loads_its_own_networks():
+    train("linear_lam", "--variant tiny --mask-source sam")
+    run = TrainedRun("runs/linear_lam/cheetah-run/tiny/seed1")
+    frames, expected = first_episode(run)
+    np.testing.assert_allclose(run.latent_actions(frames), expected, atol=1e-4)
+    error = evaluation.open_loop(run.act, open_split(run.args, "test", []), run.device)
+    assert error == pytest.approx(read_json(run.folder / "result.json")["policy-100"], rel=1e-4)
+    export_latents.main(export_latents.Args(run.folder, device="cpu"))
+    np.testing.assert_allclose(np.load(run.folder / "latents/cheetah-run/test.npz")["z"][:25], expected, atol=1e-4)
 
 
 def test_only_the_runs_own_segmenter_is_taken_unasked():

@@ -11,9 +11,10 @@ import pytest
 import torch
 from tiny_runs import BASELINES, run
 
+import linear_lam
 import masklam
 import reproduce
-from baselines import bc, idm, skeleton
+from baselines import bc, idm, skeleton, supervised
 from common.cli import UserError, write_json
 from common.data import Dataset
 
@@ -21,21 +22,26 @@ from common.data import Dataset
 def test_networks_and_training_loop_are_the_methods():
     for name in ("ResidualBlock", "Impala", "Encoder", "ActionDecoder", "orthogonal_init", "schedule", "train"):
         assert inspect.getsource(getattr(skeleton, name)) == inspect.getsource(getattr(masklam, name))
+    for name in ("random_overlay", "random_shift", "StridedEncoder"):
+        assert inspect.getsource(getattr(skeleton, name)) == inspect.getsource(getattr(linear_lam, name))
 
 
 @pytest.mark.parametrize("env", ["cheetah-run", "push"])
 @pytest.mark.parametrize("quick", [False, True])
 def test_defaults_are_the_methods(env, quick):
     expected = {name.replace("lam_", "idm_"): value for name, value in vars(masklam.defaults(env, quick)).items()}
+    expected |= {"encoder": "impala", "swap_backgrounds": False}
     for baseline in (bc, idm):
         assert vars(baseline.defaults(env, quick)).items() <= expected.items()
 
 
 @pytest.mark.parametrize("script", BASELINES)
-def test_only_the_labelled_actions_count(script, tmp_path, capsys):
+@pytest.mark.parametrize("additions", ["", "--encoder strided --swap-backgrounds"])
+def test_only_the_labelled_actions_count(script, additions, tmp_path, capsys):
     """Other actions are negated, and another budget is trained first: the policy stays the same to the bit."""
     data_dir = planted.write(tmp_path / "data", train=3, test=1, size=16, shards=1)
     flags = "--env planted --policy-updates 1".split() + ["--idm-updates", "1"] * (script == "baselines.idm")
+    flags += additions.split()
     run(script, tmp_path, *flags, "--variant", "a", "--num-labels", "10")
     train_set = Dataset(data_dir, "planted", "train")
     unlabelled = np.setdiff1d(train_set.transitions, train_set.labelled(10, seed=1))
@@ -72,6 +78,18 @@ def test_cloning_learns_an_action_that_follows_from_the_pose(tmp_path):
     run("baselines.bc", tmp_path, *flags.split())
     result = json.loads((tmp_path / "runs/bc/planted/x/seed1/result.json").read_text())
     assert result["policy-800"]["open_loop"] < 0.5
+
+
+def test_swapping_keeps_the_agent_and_replaces_most_backgrounds(data_dir):
+    dataset = Dataset(data_dir, "planted", "train")
+    t = dataset.some(200)
+    batch = dataset.batch(t, None, ["frames", "masks"])
+    swapped = batch["frames"].numpy().copy()
+    supervised.swap_backgrounds(swapped, dataset, t, np.random.default_rng(0))
+    changed = (swapped != batch["frames"].numpy()).any(-1)
+    agent = np.unpackbits(batch["masks"].numpy(), axis=-1).reshape(changed.shape) > 0
+    assert not changed[agent].any()
+    assert (changed.mean((1, 2, 3)) > 0.8).mean() == pytest.approx(0.75, abs=0.1)
 
 
 def test_mistakes_show_before_training(data_dir, tmp_path):

@@ -164,3 +164,13 @@ def test_noisy_actions_are_stored_as_executed(tmp_path):
     env.reset(seed=1)
     replayed = [env.step(action)[0]["state"] for action in episode["action"][:-1]]
     np.testing.assert_array_equal(replayed, episode["state"][1:])
+
+
+def test_another_seed_gives_other_episodes(data_dir, tmp_path):
+    first_state = Dataset(data_dir, DCS, "train").load("state")[0]
+    for seed in (0, 1):
+        path = tmp_path / str(seed) / "00000.h5"
+        make_dataset.make_shard(arguments(tmp_path, DCS, "--seed", seed, "--episode-length", 2), "train", path, 2)
+        assert np.array_equal(open_arrays(path)["state"][0], first_state) == (seed == 0)
+    with pytest.raises(UserError, match="seed was 0, is 1"):
+        make_dataset.main(arguments(data_dir, DCS, "--seed", 1))

@@ -404,3 +404,19 @@ def test_scripted_experts_succeed_with_clipped_actions(env):
         successes += terminated
     assert successes >= 1 and abs(np.array(actions)).max() == 1
     np.testing.assert_array_equal(expert(np.array(states)), actions)
+
+
+@pytest.mark.parametrize("name", ["door-open", "cheetah-run"])
+def test_draft_quality_changes_only_a_few_pixels_of_meshes(name):
+    episodes = []
+    for quality in ("fast", "draft"):
+        env = fast_env(name, quality=quality, image_size=64)
+        episodes.append(rollout(env, seed=1))
+        env.close()
+    for fast, draft in zip(*episodes):
+        np.testing.assert_array_equal(fast["state"], draft["state"])
+        union = fast["clean/mask"] | draft["clean/mask"]
+        assert (fast["clean/mask"] & draft["clean/mask"]).sum() > 0.95 * union.sum()
+        changed = (fast["clean/observation"] != draft["clean/observation"]).any(-1)
+        assert not changed[~union].any()
+        assert changed.any() == (name == "door-open")  # the cheetah has no meshes

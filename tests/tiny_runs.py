@@ -17,6 +17,7 @@ SCRIPTS = {
     "lapo_slots": "--lam-labels 100 --slots-updates 10 --slot-dim 8 --renderer-dim 16 --lam-dim 32 "
     "--dino-model test_vit --dino-image-size 48",
     "masklam": "",
+    "linear_lam": "",
 }
 TINY = (
     "--quick --lam-updates 20 --policy-updates 20 --decoder-updates 20 --batch-size 16 --latent-dim 16 "
