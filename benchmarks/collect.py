@@ -1,0 +1,51 @@
+"""Writes the commands, datasets and metrics of finished runs into one record.
+
+python -m benchmarks.collect record.json runs/masklam/*/quick*/seed*
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import tyro
+
+from common.cli import UserError, read_json, write_json
+
+METRICS = ("untrained", "trained", "slots", "slot_overlap", "policy-", "idm-")
+
+
+@dataclass
+class Args:
+    record: tyro.conf.Positional[Path]
+    runs: tyro.conf.Positional[list[Path]]
+
+
+def describe(folder: Path) -> dict[str, Any]:
+    """A run without the folders that it happened to use."""
+    if not (folder / "result.json").exists():
+        raise UserError(f"{folder} has no result.json; give the folders of single seeds")
+    result = read_json(folder / "result.json")
+    *_, last = result["stages"].values()
+    data = {
+        name.removeprefix("data."): value
+        for name, value in read_json(folder / "args.json").items()
+        if name.startswith("data.") and not name.endswith(("_dir", ".clips", ".shards"))
+    }
+    return {
+        "command": re.sub(r" --\w+-dir \S+", "", last["command"]),
+        **{name: last[name] for name in ("commit", "machine", "torch")},
+        "data": data,
+        "minutes": {name: stage["minutes"] for name, stage in result["stages"].items()},
+        **{name: value for name, value in result.items() if name.startswith(METRICS)},
+    }
+
+
+def main(args: Args) -> None:
+    write_json(args.record, {"runs": [describe(folder) for folder in args.runs]})
+
+
+if __name__ == "__main__":
+    main(tyro.cli(Args, description=__doc__))
