@@ -57,7 +57,7 @@ cp "$work"/small/*/tracked*.{json,png} "$work"/data/*/distilled*.{json,png} "$ou
 step raft 60 "$python" -c 'import sys, torch, torchvision
 torch.save(torchvision.models.optical_flow.raft_large().state_dict(), sys.argv[1])' "$work/raft.pth"
 
-for method in masklam lapo laom_labels laof lapo_slots linear_lam; do
+for method in masklam lapo laom_labels laof lapo_slots; do
     case $method in
     laom_labels) flags=(--lam-labels 10000) ;;
     laof) flags=(--raft-checkpoint "$work/raft.pth") ;;
