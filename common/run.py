@@ -32,11 +32,13 @@ from common.device import describe, get_device, machine
 from common.installation import code_version
 from common.saved_script import code_of as code_of
 from common.saved_script import require_same_code
+from common.system import core_minutes
 from common.tracking import Tracker
 
 # Arguments that change neither the data nor the method: a run may go on with others.
 FREE = {"stages", "num_labels", "data_dir", "runs_dir", "clips_dir", "variant", "device", "eval_envs", "compile"}
 FREE |= {"log_every", "checkpoint_minutes", "track", "wandb_project_name", "wandb_entity", "capture_video"}
+FREE |= {"shared_cache_dir"}
 
 
 def seed_update(seed: int, step: int) -> None:
@@ -101,6 +103,9 @@ class Run:
             self.result["distilled"] = True
         if (self.dir / "result.json").exists():
             self.result |= read_json(self.dir / "result.json")
+        else:  # runs that began without this count get none: it would cover only their end
+            self.result["core_minutes"] = 0.0
+        self.counted_minutes = core_minutes()
         self.origin = {  # of the stages that follow
             "command": shlex.join(["python", *sys.orig_argv[1:]]),  # sys.argv lacks a -m
             "commit": code_version(Path(script)),
@@ -176,6 +181,9 @@ class Run:
     def record(self, **values: Any) -> None:
         """Adds to result.json."""
         self.result |= values
+        if "core_minutes" in self.result:
+            before, self.counted_minutes = self.counted_minutes, core_minutes()
+            self.result["core_minutes"] += self.counted_minutes - before
         write_json(self.dir / "result.json", self.result)
 
     def once(self, name: str, measure: Callable[[], dict[str, Any]]) -> None:

@@ -24,6 +24,12 @@ def cpu_count() -> int:
     return os.cpu_count() or 1
 
 
+def core_minutes() -> float:
+    """CPU time of this process with all its threads, and of its child processes that have ended."""
+    times = os.times()
+    return (times.user + times.system + times.children_user + times.children_system) / 60
+
+
 def cpu_name() -> str:
     """The processor's model, or at least its architecture."""
     with contextlib.suppress(OSError):

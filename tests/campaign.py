@@ -97,7 +97,7 @@ def content(folder: Path) -> dict[str, object]:
             found |= {f"{name} {key}": tensor.numpy().tobytes() for key, tensor in torch.load(path)["model"].items()}
         elif path.name == "result.json":
             result = json.loads(path.read_text())
-            found[name] = {key: value for key, value in result.items() if key != "stages"}
+            found[name] = {key: value for key, value in result.items() if key not in ("stages", "core_minutes")}
         elif path.name not in ("metrics.jsonl", "curves.png"):  # which have times, and some lines twice
             found[name] = path.read_bytes()
     return found

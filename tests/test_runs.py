@@ -220,3 +220,21 @@ def test_former_names_of_flags():
     assert (args.slots_updates, args.slots_lr, args.slots_warmup, args.slots_clip) == (1, 2, 3, 4)
     assert args.wandb_project_name == "p"
     assert tyro.cli(export_latents.Args, args=["run", "--data", "other"]).env == "other"
+
+
+def test_core_minutes_add_up_over_resumes(begin, monkeypatch):
+    readings = iter([10, 12, 15, 1, 5])  # the second process starts at 1
+    monkeypatch.setattr("common.run.core_minutes", lambda: next(readings))
+    first = begin()
+    first.record()
+    first.save("lam", STATE)
+    begin().record()
+    assert json.loads((first.dir / "result.json").read_text())["core_minutes"] == 5 + 4
+
+
+def test_an_older_run_gets_no_partial_core_minutes(begin):
+    older = begin()
+    del older.result["core_minutes"]
+    older.save("lam", STATE)
+    begin().record()
+    assert "core_minutes" not in json.loads((older.dir / "result.json").read_text())
