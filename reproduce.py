@@ -6,7 +6,7 @@
     python make_figures.py                                           # tables and figures of what is there
 
 Data sets and masks that are missing are made first. Finished runs end at once and stopped ones go on, so repeat the
-command to do what is left. Flags that are not listed below go to the method scripts, such as --lam-updates 1000.
+command to do what is left. Flags that are not listed below go to the scripts that have them.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ import tyro
 
 from common.cli import UserError, read_json
 from common.data import Dataset
+from common.flags import flags_for
 from common.installation import python_command
 from common.saved_script import NOTICE, USE_SAVED_SCRIPT
 from common.system import cpu_count
@@ -117,12 +118,19 @@ def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
         methods = [method.removesuffix(" --policy-scale 32") for method in methods]
     by_task: dict[str, dict[str, str]] = {}
     table = experiments(methods, args.quick)
-    for envs, runs in table.values() if args.experiment == "all" else [table[args.experiment]]:
+    chosen = list(table.values()) if args.experiment == "all" else [table[args.experiment]]
+    scripts = sorted({run.split()[0] for _, runs in chosen for run in runs})
+    passed_on = {}
+    for script in scripts:
+        passed_on[script], left_out = flags_for(script, scripts, further)
+        if left_out:
+            print(f"{script} runs without {', '.join(left_out)}, which it does not have", file=sys.stderr)
+    for envs, runs in chosen:
         for env, run, seed in itertools.product(args.env or envs, runs, range(1, args.seeds + 1)):
             script, *flags = run.split()
             if flags[:1] == ["--mask-source"]:
                 flags[1] = sam_masks(args.data_dir / env, distilled=flags[1] == "sam-distilled")
-            command = python(script, env, args, "--seed", str(seed), *flags, *further)
+            command = python(script, env, args, "--seed", str(seed), *flags, *passed_on[script])
             name = re.sub(r" --(num-labels|stages)( \w+)+", "", f"{run} --env {env} --seed {seed}")
             by_task.setdefault(env, {}).setdefault(name.replace(" --", "_").replace(" ", "="), command)
     return by_task

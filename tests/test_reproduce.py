@@ -205,3 +205,18 @@ def test_slurm_arrays_take_turns_under_a_limit(folder, cluster, data_dir, capsys
     first, second = re.findall(r"array (\d+)", capsys.readouterr().out)
     assert "%2" in queued(first, "%i")
     assert f"afterany:{first}" in queued(second, "%E")
+
+
+def test_flags_go_to_the_rows_that_have_them(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    Path("mine.py").touch()
+    further = "--mask-dilation -1 --no-loss-mask --probe_size=7 --num-labels 1 2 --typo 3"
+    args = Args("main-table", env=["push"], methods=["MaskLAM@GT", "IDM", "BC", "mine"], seeds=1)
+    commands = reproduce.run_commands(args, further.split())["push"].values()
+    assert [command.partition("--seed 1 ")[2] for command in commands] == [
+        further,
+        "--probe_size=7 --num-labels 1 2 --typo 3",
+        "--num-labels 1 2 --typo 3",
+        further,
+    ]
+    assert "baselines.idm runs without --mask-dilation, --no-loss-mask, which" in capsys.readouterr().err
