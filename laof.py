@@ -2,7 +2,7 @@
 """LAOF: latent actions that must also explain the agent's optical flow (Bu et al., arXiv 2511.16407).
 
 LAPO with a U-Net as world model, and a second U-Net that gets z alone and predicts the flow from o_t to o_{t+1} inside
-the agent's mask M_{t+1}. A frozen RAFT computes that flow in every update.
+the agent's mask M_{t+1}. A frozen RAFT computes that flow in every update, or once with --shared-cache-dir.
 
     python laof.py --env cheetah-run
 
@@ -38,9 +38,12 @@ from common.tasks import is_meta_world
 
 # isort: split
 # --- method: imports ---
+from dataclasses import field
+
 from torchvision.models import optical_flow
 
 from common.cli import UserError
+from common.frame_cache import share_frames
 from common.masks import unpack_masks
 
 # --- end method ---
@@ -109,6 +112,8 @@ class Args:
     """latent action model: updates in which the learning rate rises"""
     policy_warmup: int = 1000
     """latent policy and action decoder: updates in which the learning rate rises"""
+    shared_cache_dir: Path | None = field(default=None, kw_only=True)
+    """compute the flow of all train frames once and store it in this folder, for all runs on the same frames"""
     # --- end method ---
     probe_size: int = 10_000
     """transitions of each split for the NMSE during stage 1; before and after ten times as many, which lowers it"""
@@ -148,7 +153,7 @@ class Args:
 # What differs from the defaults above on each suite, with --quick, and with --quick on Distracting Meta-World.
 DCS: dict[str, Any] = {"lam_lr": 3e-4, "lam_clip": 2.0, "policy_lr": 2e-4, "decoder_clip": 2.0}
 DMW = DCS | {"batch_size": 128, "lam_epochs": 4, "lam_lr": 1.5e-4, "policy_epochs": 4, "policy_lr": 1e-4}
-QUICK = {"idm_scale": 1, "world_model_width": 8, "policy_scale": 1, "batch_size": 32, "lam_updates": 320}
+QUICK = {"idm_scale": 1, "world_model_width": 8, "policy_scale": 1, "batch_size": 32, "lam_updates": 640}
 QUICK |= {"policy_updates": 300, "policy_lr": 1e-3, "decoder_updates": 2000, "num_labels": (5000,), "probe_size": 1000}
 QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
 QUICK |= {"lam_lr": 1e-3, "raft": "small", "raft_iterations": 2, "policy_warmup": 20}
@@ -241,6 +246,19 @@ class ResidualLayer(nn.Sequential):
         return x + super().forward(x)
 
 
+def convolve_tiled(conv: nn.Conv2d, size: int, z: Tensor, *image: Tensor) -> Tensor:
+    """A padded 3x3 convolution of the image, if there is one, concatenated with z (B, d_z, 1, 1) at every pixel.
+
+    z adds the same to all inner pixels, so its part is computed on 3 x 3 pixels, whose middle is then stretched.
+    """
+    x = F.conv2d(z.expand(-1, -1, 3, 3), conv.weight[:, -z.shape[1] :], conv.bias, padding=1)
+    for dim in (2, 3):
+        first, inner, last = x.split(1, dim)
+        x = torch.cat([first, inner.repeat_interleave(size - 2, dim), last], dim)
+    x = x.contiguous(memory_format=torch.channels_last)
+    return x + F.conv2d(torch.cat(image, dim=1), conv.weight[:, : -z.shape[1]], padding=1) if image else x
+
+
 class UNet(nn.Module):
     """LAPO's U-Net: an image (B, channels, size, size), if there is one, and z (B, d_z) to (B, 3, size, size).
 
@@ -270,9 +288,12 @@ class UNet(nn.Module):
 
     def forward(self, z: Tensor, *image: Tensor) -> Tensor:
         z = z[:, :, None, None]
-        x = torch.cat([*image, z.expand(-1, -1, self.size, self.size)], dim=1)
-        beside = [z]
-        for level in self.down:
+        (conv, *layers), *levels = self.down
+        x = convolve_tiled(conv, self.size, z, *image)
+        for layer in layers:
+            x = layer(x)
+        beside = [z, x]
+        for level in levels:
             x = level(x)
             beside.insert(1, x)
         x = self.bottleneck(x)
@@ -346,12 +367,18 @@ def flow_picture(raft: nn.Module, window: Tensor, args: Args) -> Tensor:
     return speed * (1 - speed * torch.minimum(shade, 4 - shade).clamp(0, 1))  # HSV, with the speed as S and V
 
 
+def flow_to_cache(model: LatentActionModel, batch: Batch, args: Args) -> Tensor:
+    """`flow_picture` (B, 1, 3, H, W) of windows that hold only o_t and o_{t+1}."""
+    return flow_picture(model.raft[0], model_inputs(batch, args)[:, [0, 0, 0, 1]], args)[:, None]
+
+
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Mean squared errors of the predicted next frame, and of the decoded flow against the one inside M_{t+1}."""
     window, mask = model_inputs(batch, args), unpack_masks(batch["masks"][:, NEXT], batch["frames"].shape[2])
     z = model.infer(window)
     frame_loss = F.mse_loss(model.world_model(z, window[:, 2]).float(), window[:, NEXT])
-    flow_loss = F.mse_loss(model.flow_decoder(z).float(), flow_picture(model.raft[0], window, args) * mask - 0.5)
+    flow = batch["cached"][:, 2].float() if "cached" in batch else flow_picture(model.raft[0], window, args)
+    flow_loss = F.mse_loss(model.flow_decoder(z).float(), flow * mask - 0.5)
     return {"loss": frame_loss + flow_loss, "frame_loss": frame_loss, "flow_loss": flow_loss}
 
 
@@ -457,7 +484,12 @@ def main(args: Args) -> None:
         raise UserError(f"{train_set.folder}: frames of {size} pixels; LAOF's U-Nets need a power of two")
     model = LatentActionModel(args, size, action_dim)
     model.raft = (load_raft(args).to(device),)
-    of_lam = partial(batches, FIELDS)
+    with_flow = copy.copy(train_set)  # only stage 1 reads the cache
+    if args.shared_cache_dir and "trained" not in run.result:
+        settings = (args.raft, args.raft_checkpoint, args.raft_iterations, args.flow_scale)
+        flow = partial(flow_to_cache, model, args=args)
+        share_frames(with_flow, flow, args.shared_cache_dir, settings, device, window=2)
+    of_lam = partial(shuffled, with_flow, FIELDS, **batches.keywords)
     # --- end method ---
     for network in (policy, decoder, model):
         network.apply(orthogonal_init).to(device, memory_format=torch.channels_last)

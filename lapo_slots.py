@@ -38,6 +38,8 @@ from common.tasks import is_meta_world
 
 # isort: split
 # --- method: imports ---
+from dataclasses import field
+
 import numpy as np
 import timm
 from sklearn.decomposition import PCA
@@ -48,7 +50,7 @@ from sklearn.pipeline import make_pipeline
 from common.cli import UserError
 from common.data import Dataset
 from common.dino_weights import pretrained_vit
-from common.frame_cache import cache_frames
+from common.frame_cache import cache_frames, share_frames
 from common.masks import unpack_masks
 
 # --- end method ---
@@ -110,7 +112,7 @@ class Args:
     dino_image_size: int = 224
     """height and width of the frames for it; a multiple of its patches' 14 pixels"""
     slots_updates: Annotated[int, tyro.conf.arg(aliases=["--slot-updates"])] = 25_000
-    """slots: updates, each on batch_size clips of four frames"""
+    """slots: updates, each on a batch of clips of four frames"""
     slots_lr: Annotated[float, tyro.conf.arg(aliases=["--slot-lr"])] = 3e-4
     """slots: peak learning rate"""
     slots_warmup: Annotated[int, tyro.conf.arg(aliases=["--slot-warmup"])] = 1250
@@ -145,6 +147,10 @@ class Args:
     """resize DINOv2's position embeddings with antialiasing, as timm does and the transformers library does not"""
     cache_gb: float = 4.0
     """keep a split's DINOv2 features, and later its chosen slots, in memory if they take at most so many GB"""
+    shared_cache_dir: Path | None = field(default=None, kw_only=True)
+    """store DINOv2's features in this folder instead, for all runs on the same frames"""
+    slots_batch_size: int | None = field(default=None, kw_only=True)
+    """slots: clips in one update; None: --batch-size"""
     # --- end method ---
     probe_size: int = 10_000
     """transitions of each split for the NMSE during stage 1; before and after ten times as many, which lowers it"""
@@ -187,11 +193,11 @@ DCS |= {"lam_clip": 1.0, "policy_clip": 1.0, "decoder_clip": math.inf}
 DMW = DCS | {"batch_size": 128, "lam_epochs": 4, "lam_lr": 1.5e-4, "policy_epochs": 4, "policy_lr": 1.5e-4}
 DMW |= {"num_slots": 3}
 QUICK = {"dino_model": "vit_small_patch14_dinov2.lvd142m", "dino_image_size": 112, "slot_dim": 64}
-QUICK |= {"slots_updates": 300, "slots_lr": 1e-3, "slots_warmup": 50, "renderer_dim": 256, "lam_labels": 5000}
-QUICK |= {"lam_dim": 256, "lam_updates": 1000, "policy_scale": 1, "policy_updates": 300, "policy_lr": 1e-3}
+QUICK |= {"slots_updates": 1000, "slots_lr": 1e-3, "slots_warmup": 50, "renderer_dim": 256, "lam_labels": 5000}
+QUICK |= {"lam_dim": 256, "lam_updates": 640, "policy_scale": 1, "policy_updates": 300, "policy_lr": 1e-3}
 QUICK |= {"batch_size": 32, "decoder_updates": 2000, "num_labels": (5000,), "probe_size": 300, "eval_episodes": 4}
-QUICK |= {"eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
-QUICK_DMW = {"policy_updates": 200, "eval_steps": 250}
+QUICK |= {"slots_batch_size": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
+QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
@@ -690,9 +696,17 @@ def main(args: Args) -> None:
     # First, slots that follow objects through clips of four frames.
     model.slots.apply(orthogonal_init).to(device)
     cache = partial(cache_frames, max_gb=args.cache_gb, device=device)
-    if "slots" not in run.result:
-        cache(train_set, partial(dino_outputs, model, args=args), (2, model.dino.patches, model.dino.dim))
-    train(run, args, "slots", model.slots, partial(slots_loss, model, args=args), partial(batches, FIELDS))
+    features = partial(dino_outputs, model, args=args)
+    needs_slots = not any(name.startswith("decoder-") for name in run.result.get("stages", ()))  # decoders do not
+    if args.shared_cache_dir and needs_slots:
+        settings = (args.dino_model, args.dino_weights, args.dino_checkpoint, args.dino_image_size, args.dino_antialias)
+        for dataset in (train_set, test_set):
+            share_frames(dataset, features, args.shared_cache_dir, settings, device)
+    elif "slots" not in run.result:
+        cache(train_set, features, (2, model.dino.patches, model.dino.dim))
+    slots_args = replace(args, batch_size=args.slots_batch_size or args.batch_size)
+    clips = partial(batches, FIELDS, batch_size=slots_args.batch_size)
+    train(run, slots_args, "slots", model.slots, partial(slots_loss, model, args=args), clips)
 
     # Then the slot that tells most about the actions becomes the first one. From here on each frame is seen on its own:
     # a slot's number means the same in all frames because all start from the same learned slots, and a model of clips
@@ -704,7 +718,7 @@ def main(args: Args) -> None:
         run.once("slot_overlap", partial(slot_overlap, model, test_set, args, device))
 
     # Last, LAPO on that slot of the frames t and t+k.
-    if not any(name.startswith("decoder-") for name in run.result["stages"]):  # further label budgets need no slots
+    if needs_slots:
         for dataset in (train_set, test_set):
             cache(dataset, partial(chosen_slots, model, args=args), (args.slot_dim,))
     train_set.offset = test_set.offset = args.offset

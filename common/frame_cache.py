@@ -1,23 +1,52 @@
-"""A frozen network's output for every frame of a dataset, computed once and kept in memory."""
+"""A frozen network's output for every frame of a dataset, computed once: in memory, or in a file that runs share."""
 
 from __future__ import annotations
 
+import hashlib
 import math
-from collections.abc import Callable
+import shutil
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
 
 import numpy as np
 import torch
 from torch import Tensor
 from tqdm import tqdm
 
-from common.cli import UserError
+from common.cli import UserError, atomic_path
 from common.data import Batch, Dataset, ahead
 from common.device import autocast
+from common.locks import lock
 
 BATCH_SIZE = 32
+CHECKED_FRAMES = 8  # of a shared file, which every run computes again
+TOLERANCE = 0.02  # of that check, relative to the outputs' norm; it allows for another processor's rounding
 
 
 @torch.no_grad()
+def frame_outputs(
+    dataset: Dataset, function: Callable[[Batch], Tensor], frames: np.ndarray, device: torch.device, window: int = 1
+) -> Iterator[np.ndarray]:
+    """Batches of outputs in float16, for windows that start at these frames. An episode's last frame repeats."""
+
+    def load(start: int) -> Batch:
+        t = frames[start : start + BATCH_SIZE, None]
+        index = t + np.minimum(np.arange(window), dataset.frames_left(t))
+        return {"frames": dataset.read("frames", index)} | dataset.read_cached(index)
+
+    starts = range(0, len(frames), BATCH_SIZE)
+    for batch in tqdm(ahead(load, starts, device), "cache", len(starts), leave=False, unit="batch", disable=None):
+        with autocast(device):
+            outputs = function(batch)[:, 0].half().cpu()
+        if not outputs.isfinite().all():
+            raise UserError(
+                f"{dataset.folder}: the network's outputs are not finite in float16; "
+                "run without --shared-cache-dir, and LAPO-Slots with --cache-gb 0"
+            )
+        yield outputs.numpy()
+
+
 def cache_frames(
     dataset: Dataset, function: Callable[[Batch], Tensor], shape: tuple[int, ...], max_gb: float, device: torch.device
 ) -> None:
@@ -32,16 +61,61 @@ def cache_frames(
         dataset.cached = None
         return
 
-    def load(start: int) -> Batch:
-        index = np.arange(start, min(start + BATCH_SIZE, count))[:, None]
-        return {"frames": dataset.read("frames", index)} | dataset.read_cached(index)
-
     print(f"{dataset.folder}: caching {count:,} frames, {gigabytes:.3g} GB", flush=True)
-    outputs = torch.empty(count, *shape, dtype=torch.float16)
-    batches = ahead(load, range(0, count, BATCH_SIZE), device)
-    for part, batch in zip(tqdm(outputs.split(BATCH_SIZE), "cache", unit="batch", disable=None), batches):
-        with autocast(device):
-            part.copy_(function(batch)[:, 0])
-        if not part.isfinite().all():
-            raise UserError(f"{dataset.folder}: the network's outputs are not finite in float16; add --cache-gb 0")
-    dataset.cached = outputs.numpy()
+    outputs = np.empty((count, *shape), np.float16)
+    for number, part in enumerate(frame_outputs(dataset, function, np.arange(count), device)):
+        outputs[number * BATCH_SIZE : (number + 1) * BATCH_SIZE] = part
+    dataset.cached = outputs
+
+
+def shared_path(dataset: Dataset, folder: Path, settings: tuple[object, ...]) -> Path:
+    """A file name that changes with any pixel, episode boundary or setting."""
+    digest = hashlib.sha256(repr([str(setting) for setting in settings]).encode() + dataset.episode_start.tobytes())
+    for shard in dataset.shards:
+        digest.update(shard[f"{dataset.render}/observation"].data)
+    return folder / f"{dataset.folder.parent.name}.{dataset.split}.{digest.hexdigest()[:16]}.float16"
+
+
+def share_frames(
+    dataset: Dataset,
+    function: Callable[[Batch], Tensor],
+    folder: Path,
+    settings: tuple[object, ...],
+    device: torch.device,
+    window: int = 1,
+) -> None:
+    """Like `cache_frames`, but memory-mapped from a file in `folder`. The first run writes it while others wait.
+
+    settings: all that the outputs depend on beside the frames.
+    window: how many frames the function sees, from each frame on.
+    """
+    dataset.cached = None
+    compute = partial(frame_outputs, dataset, function, device=device, window=window)
+    checked = dataset.some(CHECKED_FRAMES)
+    expected = np.concatenate(list(compute(checked))).astype(np.float32)
+    shape = (int(dataset.shard_start[-1]), *expected.shape[1:])
+    path, size = shared_path(dataset, folder, settings), 2 * math.prod(shape)
+    advice = "delete it, or use another --shared-cache-dir"
+    try:
+        if not path.exists():
+            write_once(path, compute(np.arange(shape[0])), size)
+        if path.stat().st_size != size:
+            raise UserError(f"{path} has {path.stat().st_size:,} bytes instead of {size:,}; {advice}")
+        stored = np.memmap(path, np.float16, "r", shape=shape)
+    except OSError as error:
+        raise UserError(f"{path} does not open ({error.strerror}); use another --shared-cache-dir") from error
+    if not np.linalg.norm(stored[checked] - expected) <= TOLERANCE * np.linalg.norm(expected):
+        raise UserError(f"{path} was computed with other weights, code or precision; {advice}")
+    dataset.cached = stored
+
+
+def write_once(path: Path, parts: Iterator[np.ndarray], size: int) -> None:
+    """Writes arrays of `size` bytes in all, unless another process does so first."""
+    print(f"{path}: caching {size / 1e9:.3g} GB, or waiting for the run that does", flush=True)
+    with lock(path.with_name(f".{path.stem}.lock"), wait=True):
+        if path.exists():
+            return
+        if size > (free := shutil.disk_usage(path.parent).free):
+            raise UserError(f"{path} needs {size / 1e9:.3g} GB, {free / 1e9:.3g} are free; omit --shared-cache-dir")
+        with atomic_path(path) as temporary, open(temporary, "wb") as file:
+            file.writelines(part.tobytes() for part in parts)

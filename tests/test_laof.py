@@ -8,10 +8,12 @@ import planted
 import pytest
 import torch
 from matplotlib.colors import hsv_to_rgb
+from tiny_runs import run
 from torchvision.models.optical_flow import raft_small
 
 import laof
 from common.cli import UserError
+from common.run import read_metrics
 
 RAFT = Path(__file__).parents[1] / "../shared/weights/raft_small.pth"
 
@@ -63,3 +65,32 @@ def test_bright_pixels_keep_their_gradient_in_bfloat16():
     last.register_forward_hook(lambda module, inputs, output: output.bfloat16())  # as under autocast
     network(torch.randn(2, 2)).sum().backward()
     assert (last.bias.grad > 0).all()
+
+
+@pytest.mark.parametrize("channels", [0, 3])
+def test_tiled_convolution_equals_the_plain_one(channels):
+    conv = torch.nn.Conv2d(channels + 5, 4, 3, padding=1).double()
+    z, image = torch.randn(2, 5, 1, 1).double(), [torch.randn(2, 3, 8, 8).double()][:channels]
+    expected = conv(torch.cat([*image, z.expand(-1, -1, 8, 8)], dim=1))
+    torch.testing.assert_close(laof.convolve_tiled(conv, 8, z, *image), expected)
+
+
+def test_cached_flow_gives_the_same_losses(tmp_path, monkeypatch):
+    """A difference of frames stands in for the flow, since that of a random RAFT hardly depends on them."""
+    pairs = []
+
+    class Difference(torch.nn.Module):
+        def forward(self, first, second, num_flow_updates):
+            pairs[-1] += len(first)
+            return [4 * (second - first)[:, :2]]
+
+    monkeypatch.setattr(laof, "load_raft", lambda args: Difference())
+    planted.write(tmp_path / "data", train=4, test=2, length=10)
+    losses = []
+    for variant, flags in (("plain", ""), ("cached", "--shared-cache-dir cache")):
+        pairs.append(0)
+        common = "--env planted --stages lam --lam-updates 3 --batch-size 32 --log-every 1"
+        run("laof", tmp_path, *f"{common} --variant {variant} {flags}".split())
+        losses.append([line["flow_loss"] for line in read_metrics(tmp_path / f"runs/laof/planted/{variant}/seed1")])
+    assert losses[1] == pytest.approx(losses[0], rel=1e-3)
+    assert pairs[1] < pairs[0]

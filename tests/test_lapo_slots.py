@@ -158,13 +158,15 @@ def test_cached_and_uncached_runs_agree_with_real_dino(real_weights, tmp_path, m
 
     monkeypatch.setattr(lapo_slots.Dino, "__call__", counting)
     results, losses = [], []
-    for gigabytes in ("0", "1"):
+    for variant, cache in {"none": "--cache-gb=0", "memory": "--cache-gb=1", "disk": "--shared-cache-dir=c"}.items():
         frames_seen.append(0)
-        run("lapo_slots", tmp_path, *flags.split(), "--cache-gb", gigabytes, "--variant", gigabytes)
-        folder = tmp_path / "runs/lapo_slots/planted" / gigabytes / "seed1"
+        run("lapo_slots", tmp_path, *flags.split(), cache, "--variant", variant)
+        folder = tmp_path / "runs/lapo_slots/planted" / variant / "seed1"
         results.append(read_json(folder / "result.json"))
         losses.append([line["loss"] for line in read_metrics(folder)])
-    uncached, cached = results
+    uncached, cached, shared = results
+    assert losses[2] == pytest.approx(losses[1]) and len(list(tmp_path.glob("c/*.float16"))) == 2
+    assert shared["trained"]["nmse"] == pytest.approx(cached["trained"]["nmse"])
     assert losses[1] == pytest.approx(losses[0], rel=5e-3)
     assert cached["slots"]["order"] == uncached["slots"]["order"]
     for name in ("nmse", "nmse_without_future", "background_share", "agent_share"):
