@@ -30,11 +30,13 @@ import tyro
 from common.cli import UserError, read_json
 from common.data import Dataset
 from common.flags import flags_for
-from common.installation import python_command
+from common.installation import python_command, require_extra
 from common.saved_script import NOTICE, USE_SAVED_SCRIPT
 from common.system import cpu_count
 from common.tasks import TASKS
 from reports.paper import ABLATIONS, DCS, DMW, EXTRA_METHODS, METHODS
+from reports.runs import read_runs
+from reports.summary import summary
 
 
 @dataclass
@@ -63,6 +65,8 @@ class Args:
     """submit them to Slurm; options of sbatch beside gpus-per-node=1 cpus-per-task=16 mem=64G time=24:00:00"""
     dry_run: bool = False
     """only print the commands, even with --jobs or --slurm"""
+    table: bool = False
+    """print a table of the tasks' finished runs in --runs-dir; with --jobs, after running the commands"""
 
 
 def experiments(methods: list[str], quick: bool) -> dict[str, tuple[list[str], list[str]]]:
@@ -232,7 +236,23 @@ def submit(commands: list[str], args: Args, logs: Path, after: str = "", needs: 
     return array
 
 
+def print_table(args: Args) -> None:
+    runs = read_runs(args.runs_dir)
+    runs = runs[(runs.quick == args.quick) & runs.env.isin(args.env or runs.env)]
+    if runs.empty:
+        scale = "with" if args.quick else "without"
+        raise UserError(f"{args.runs_dir} has no finished runs of these tasks {scale} --quick; add --jobs to run them")
+    print(f"\n{summary(runs)}")
+
+
 def main(args: Args, further: list[str]) -> None:
+    if args.table and not args.dry_run:
+        require_extra("figures", "tabulate")
+        if args.slurm is not None:
+            raise UserError("--table does not wait for --slurm; use it without --slurm once the jobs have ended")
+        if not args.jobs:
+            print_table(args)
+            return
     further += ["--quick"] if args.quick else []
     further += [] if args.runs_dir == Args.runs_dir else ["--runs-dir", str(args.runs_dir)]
     by_task = run_commands(args, further)
@@ -254,6 +274,8 @@ def main(args: Args, further: list[str]) -> None:
     # Data sets are made one after the other, since each takes all cores.
     elif failed := run_here(data, 1, logs) + run_here(runs, args.jobs, logs):
         raise UserError(f"{failed} commands failed, see their logs; run the same command to try them again")
+    elif args.table:
+        print_table(args)
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ import tyro
 
 from common.cli import UserError, read_json, write_json
 
-METRICS = ("untrained", "trained", "slots", "slot_overlap", "policy-", "idm-")
+METRICS = ("core_minutes", "untrained", "trained", "slots", "slot_overlap", "policy-", "idm-")
 
 
 @dataclass
@@ -35,9 +35,10 @@ def describe(folder: Path) -> dict[str, Any]:
         if name.startswith("data.") and not name.endswith(("_dir", ".clips", ".shards"))
     }
     return {
-        "command": re.sub(r" --\w+-dir \S+", "", last["command"]),
+        "command": re.sub(r" --(data|runs|clips)-dir \S+", "", last["command"]),
         **{name: last[name] for name in ("commit", "machine", "torch")},
         "data": data,
+        "commits": {name: stage["commit"] for name, stage in result["stages"].items()},
         "minutes": {name: stage["minutes"] for name, stage in result["stages"].items()},
         **{name: value for name, value in result.items() if name.startswith(METRICS)},
     }

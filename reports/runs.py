@@ -110,6 +110,8 @@ def read_run(folder: Path) -> dict[str, Any]:
         "mask_source": mask_source,
         "distilled": distilled,
         "has_lam": "trained" in result,
+        "core_minutes": result.get("core_minutes"),
+        "idm_nmse": result.get(f"idm-{labels}", {}).get("nmse"),
         "policies": [{"labels": labels, **policy} for labels, policy in policies.items()],
         "curve": [line | {"samples": line["step"] * args["batch_size"]} for line in metrics if "nmse" in line],
         **{name: args.get(name.replace("-", "_")) for name in SWEEPS},

@@ -70,8 +70,8 @@ def test_a_truncated_file_is_refused(dataset, tmp_path):
 
 def test_an_unusable_folder_is_one_line(dataset, tmp_path, monkeypatch):
     (tmp_path / "file").touch()
-    with pytest.raises(UserError, match="file/planted.* does not open"):
+    with pytest.raises(UserError, match=r"file/planted.* does not open"):
         share(dataset, tmp_path / "file")
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=1000))
-    with pytest.raises(UserError, match="needs .* GB, .* are free"):
+    with pytest.raises(UserError, match=r"needs .* GB, .* are free"):
         share(dataset, tmp_path)

@@ -101,7 +101,8 @@ def double_precision(monkeypatch):
 def test_golden_losses(script, folder, data_dir, tmp_path, double_precision):
     """Ten updates give the losses of tests/golden_losses.json. To record them anew, delete its line and run this."""
     flags = "--lam-updates 10 --log-every 1 --stages lam --env planted --variant golden".split()
-    flags += ["--cache-gb", "0"] if script == "lapo_slots" else []  # the cache rounds to float16
+    if script == "lapo_slots":
+        flags += ["--slots-batch-size", "16", "--cache-gb", "0"]  # the cache rounds to float16
     run(script, folder, *flags, "--data-dir", str(data_dir), "--runs-dir", str(tmp_path))
     metrics = read_metrics(tmp_path / script / "planted" / "golden" / "seed1")
     losses = [line["loss"] for line in metrics if line["stage"] == "lam"]
