@@ -190,7 +190,8 @@ class Run:
         """Measures and records something, unless the result has it."""
         if name not in self.result:
             self.record(**{name: measure()})
-            print(f"{name}: {format_metrics(self.result[name])}", flush=True)
+            if text := format_metrics(self.result[name]):
+                print(f"{name}: {text}", flush=True)
             if self.tracker:
                 self.tracker.publish(self.result)
 

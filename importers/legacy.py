@@ -286,6 +286,7 @@ def translate_args(old: Json) -> Json:
         values["lam_labels"] = old["lam_from"]["num_labels"] if "lam_from" in old else max(values["num_labels"])
     if old["script"] == "lapo_slots":
         values["dino_antialias"] = True  # its slots were trained on timm's resized position embeddings
+        values["slots_batch_size"] = None  # and on batches of --batch-size, also with --quick
     if values.get("input_mask") and commit_of(old) == "89433e0":  # not today's ablation, which masks the target too
         values["input_only_mask"] = values.pop("input_mask")
     if seconds := values.pop("max_offset_seconds", None):

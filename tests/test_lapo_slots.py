@@ -183,3 +183,39 @@ def test_overlap_of_a_slot_that_is_the_agent(tmp_path, order, expected):
     overlap = lapo_slots.slot_overlap(model, dataset, args, torch.device("cpu"))
     assert overlap["iou"] == overlap["recall"] == overlap["frames_with_agent"] == expected
     assert overlap["iou_of_whole_frame"] == pytest.approx(10**2 / 32**2)
+
+
+def planted_clips(count):
+    """Features of 4 x 4 patches in two frames, and the agent's row. Like DINOv2's, they hold looks and position."""
+    agent = torch.arange(16) // 4 == torch.randint(4, (count, 2, 1))
+    looks = torch.randn(2, count, 1, 1, 16)
+    looks[0, ..., 0], looks[1, ..., 0] = 3, -3
+    features = torch.where(agent[..., None], *looks)
+    features[..., -4:] = 3 * torch.eye(4).repeat_interleave(4, dim=0)
+    return features, agent
+
+
+def learns_the_agent(seed):
+    """A slot that takes the whole frame has an IoU of 0.25, and the frame's mean feature an error of about 1."""
+    torch.manual_seed(seed)
+    args = lapo_slots.Args(num_slots=2, slot_dim=16, renderer_dim=32)
+    model = SimpleNamespace(slots=lapo_slots.VideoSaur(args, 16, 16).apply(lapo_slots.orthogonal_init))
+    optimizer = torch.optim.AdamW(model.slots.parameters(), 3e-3, fused=True)
+    held_out, agent = planted_clips(100)
+    for step in range(1, 1501):
+        features, _ = planted_clips(16)
+        losses = lapo_slots.slots_loss(model, {"cached": torch.stack([features, features], dim=2)}, args)
+        optimizer.zero_grad()
+        losses["loss"].backward()
+        torch.nn.utils.clip_grad_norm_(model.slots.parameters(), args.slots_clip)
+        optimizer.step()
+        if step % 50 == 0 and losses["feature"] < 0.4:
+            owner = model.slots.extract(held_out)[1].argmax(-2)
+            if any((region & agent).sum() > 0.6 * (region | agent).sum() for region in (owner == 0, owner == 1)):
+                return True
+    return False
+
+
+def test_one_slot_learns_to_hold_a_planted_agent():
+    """With some seeds the agent switches slots, as in the paper, and rounding decides with which."""
+    assert any(learns_the_agent(seed) for seed in range(8))
