@@ -127,7 +127,7 @@ def test_a_baseline_rolls_out_with_an_interval_and_a_video(simulated):
 
 def refusal(script: str, folder: Path, *flags: str) -> str:
     """The line in which a script says what is wrong, before it trains."""
-    sys.modules.pop(script, None)  # it may have been edited
+    sys.modules.pop("mine", None)  # this copy may have been edited; other tests hold the built-in modules
     with pytest.raises(UserError) as error:
         run(script, folder, *flags)
     assert "\n" not in str(error.value)
