@@ -13,6 +13,7 @@ from tiny_runs import run
 from torch import nn
 
 import lapo_slots
+from benchmarks import videosaur_reference
 from common import dino_weights
 from common.cli import UserError, read_json
 from common.data import Dataset
@@ -44,6 +45,23 @@ def test_gru_cell_is_torchs():
     x, state = torch.randn(2, 5, 6), torch.randn(2, 5, 6)
     expected = reference(x.flatten(0, 1), state.flatten(0, 1)).view(2, 5, 6)
     torch.testing.assert_close(cell(x, state), expected)
+
+
+def test_outputs_and_losses_are_those_of_the_official_videosaur():
+    """The values are `last_official_values` of benchmarks/videosaur_reference.py, with VideoSAUR at 5d09311."""
+    args, model, cached = videosaur_reference.fixed_example()
+    slots, attention = model.extract(cached[:, :, 0])
+    decoded, logits = model(cached[:, :, 0])
+    losses = lapo_slots.slots_loss(SimpleNamespace(slots=model), {"cached": cached}, args)
+    for actual, expected in [
+        (slots, [-1.37259, 0.63816, 0.97999, 0.98876, -1.02960, -0.91160]),
+        (attention, [0.29533, 0.29348, 0.26696, 0.29315, 0.28961, 0.29887]),
+        (decoded, [-5.38651, -0.61780, 1.23335, 2.34415, 3.86496, 3.96089]),
+        (logits, [-5.68130, -4.02321, -4.70743, -6.49140, 1.28022, 0.43164]),
+        (losses["feature"], [20.40218]),
+        (losses["similarity"], [4.96189]),
+    ]:
+        assert actual.flatten()[-6:].tolist() == pytest.approx(expected, abs=1e-4)
 
 
 def test_a_clip_begins_like_a_single_frame():
