@@ -143,9 +143,9 @@ class Args:
     """hidden units of IDM and FDM"""
     lam_blocks: int = 3
     """residual blocks of IDM and FDM"""
-    dino_antialias: bool = False
+    dino_antialias: bool = field(default=False, kw_only=True)
     """resize DINOv2's position embeddings with antialiasing, as timm does and the transformers library does not"""
-    cache_gb: float = 4.0
+    cache_gb: float = field(default=4.0, kw_only=True)
     """keep a split's DINOv2 features, and later its chosen slots, in memory if they take at most so many GB"""
     shared_cache_dir: Path | None = field(default=None, kw_only=True)
     """store DINOv2's features in this folder instead, for all runs on the same frames"""

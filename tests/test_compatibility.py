@@ -1,6 +1,7 @@
 """What was released keeps working: its files, copies of its scripts, its flags and its importable names."""
 
 import ast
+import dataclasses
 import importlib
 import importlib.util
 import inspect
@@ -168,6 +169,17 @@ def test_names_and_arguments_are_still_there(release):
         body = ast.parse(path.read_text()).body
         breaks += [f"{name}.{line}" for line in api_breaks(body, importlib.import_module(name))]
     assert not breaks, "\n".join(breaks)
+
+
+def test_dataclass_fields_keep_their_positions(release):
+    """New fields go last or are keyword-only, since a dataclass takes positional arguments too."""
+    for path in [*release.glob("*.py"), *release.glob("common/[!_]*.py")]:
+        today = importlib.import_module(".".join(path.relative_to(release).with_suffix("").parts))
+        old = load(path)
+        for name, value in vars(old).items():
+            if isinstance(value, type) and dataclasses.is_dataclass(value) and value.__module__ == old.__name__:
+                positional = value.__match_args__
+                assert getattr(today, name).__match_args__[: len(positional)] == positional, (path.name, name)
 
 
 def test_api_breaks_are_found():
