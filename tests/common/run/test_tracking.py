@@ -4,10 +4,12 @@ import json
 from collections.abc import Iterator
 
 import numpy as np
+import planted
 import pytest
 import wandb
 from tiny_runs import run
 
+import keypoint_policy
 from common.video import write_video
 
 
@@ -54,3 +56,19 @@ def test_results_and_figures_arrive(finished, data_dir, tmp_path):
         assert tracked["summary"]["policy-100/open_loop"] == result["policy-100"]["open_loop"]
     sent = {path.name.split("_")[0] for path in folder.glob("wandb/offline-*/files/media/*/*")}
     assert sent == {"curves", "world", "policy-100"}
+
+
+@pytest.mark.usefixtures("real_figures")
+def test_a_keypoint_policy_sends_both_stages_and_its_keypoints(finished, tmp_path):
+    data_dir = planted.write_reaching(tmp_path / "data")
+    sizes = {"keypoints_count": 4, "keypoints_pixels": 16, "keypoints_updates": 3, "policy_updates": 2}
+    folders = {"data_dir": data_dir, "runs_dir": tmp_path / "runs", "variant": "tracked"}
+    keypoint_policy.main(keypoint_policy.Args("reaching", actions="true", track=True, log_every=1, **sizes, **folders))
+
+    (tracked,) = finished
+    folder = tmp_path / "runs/keypoint_policy/reaching/tracked/seed1"
+    result = json.loads((folder / "result.json").read_text())
+    assert (tracked["summary"]["keypoints/step"], tracked["summary"]["policy/step"]) == (3, 2)
+    assert tracked["summary"]["policy-1000/open_loop"] == result["policy-1000"]["open_loop"]
+    sent = {path.name.split("_")[0] for path in folder.glob("wandb/offline-*/files/media/*/*")}
+    assert sent == {"curves", "keypoints"}
