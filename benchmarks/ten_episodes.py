@@ -54,7 +54,7 @@ IDM = (
     "-m baselines.idm --quick --encoder strided --swap-backgrounds --mask-source sam --idm-updates 1500 --idm-lr 2e-3 "
     "--probe-size 100 --policy-updates 1 --eval-episodes 1 --eval-steps 1"  # only its labels are used
 )
-LABELS = [*LATENTS, "pose", "IDM", "alone", "true"]
+LABELS = [*LATENTS, "pose", "IDM", "IDM-masked", "alone", "true"]
 
 
 @dataclass
@@ -63,7 +63,8 @@ class Args:
     """Meta-World tasks"""
     labels: tuple[str, ...] = ("pose",)
     """what the policies clone. pose: actions inferred from the pose code; LAPO, MaskLAM, MaskLAM-flags: from their z;
-    IDM: by a supervised inverse dynamics model; alone: only the labelled episodes; true: all true actions"""
+    IDM: by a supervised inverse dynamics model; IDM-masked: by one that gets masks and several offsets, as the pose
+    code does; alone: only the labelled episodes; true: all true actions"""
     episodes: tuple[int, ...] = (10,)
     """numbers of labelled episodes"""
     seeds: tuple[int, ...] = (1, 2, 3)
@@ -128,7 +129,8 @@ def infer_actions(args: Args, task: str, source: str, episodes: int, seed: int, 
     else:
         flags = ["--num-episodes", episodes, "--seed", seed, "--name", name]
         flags += ["--latents", latents[source]] if source in latents else []
-        execute(args, task, f"labels-{name}", "label_actions.py --mask-source sam", *flags)
+        script = "-m benchmarks.masked_idm" if source == "IDM-masked" else "label_actions.py"
+        execute(args, task, f"labels-{name}", f"{script} --mask-source sam", *flags)
     return name
 
 

@@ -10,7 +10,7 @@ import tiny_runs
 import torch
 
 import label_actions
-from benchmarks import idm_labels, many_labels
+from benchmarks import idm_labels, many_labels, masked_idm
 from common import labels, pose
 from common.cli import UserError, read_json, write_arrays
 from common.data import Dataset, open_arrays
@@ -130,6 +130,22 @@ def test_actions_of_a_supervised_idm_are_stored(args, tmp_path):
     test_set, actions, _ = stored(args, "test")
     error = np.nanmean(np.square(actions - test_set.rows["action"])) / np.nanvar(train_set.rows["action"], 0).mean()
     assert error == pytest.approx(quality(args)["test_nmse"], rel=1e-3)
+
+
+def test_the_masked_idm_learns_from_the_same_labels_and_is_not_trained_twice(args, monkeypatch):
+    monkeypatch.setattr(masked_idm, "OFFSETS", (0, 1))
+    idm_args = masked_idm.Args("planted", args.name, args.num_episodes, updates=100, data_dir=args.data_dir)
+    masked_idm.main(idm_args)
+    train_set, _, labelled = stored(args)
+    assert np.array_equal(labelled, label_actions.choose_labelled(args, train_set))
+    test_set, actions, _ = stored(args, "test")
+    error = np.nanmean(np.square(actions - test_set.rows["action"])) / train_set.rows["action"][labelled].var(0).mean()
+    assert error == pytest.approx(quality(args)["test_nmse"], rel=1e-3) and error < 0.3
+
+    monkeypatch.delattr(masked_idm, "fit")
+    masked_idm.main(idm_args)
+    with pytest.raises(UserError, match="updates"):
+        masked_idm.main(replace(idm_args, updates=5))
 
 
 def test_export_overwrites_nothing(args, tmp_path):
