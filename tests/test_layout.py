@@ -75,7 +75,7 @@ def test_the_wheel_has_what_the_old_paths_lead_to():
 def test_every_released_module_is_found(commit):
     files = [Path(name) for name in git("ls-tree", "-r", "--name-only", commit).split() if name.endswith(".py")]
     names = [".".join(path.with_suffix("").parts) for path in files if path.parts[0] != "tests"]
-    assert "common.envs" in names
+    assert "common.data" in names
     assert not [name for name in names if not importlib.util.find_spec(name)]
 
 
