@@ -86,3 +86,8 @@ def anchors(page: Path) -> set[str]:
 def test_anchors_name_a_heading(page):
     links = re.findall(r"\]\((?!http)([^)#]*\.md)?#([^)]+)\)", page.read_text())
     assert not [f"{file}#{name}" for file, name in links if name not in anchors(page.parent / (file or page.name))]
+
+
+def test_no_record_names_an_absolute_path():
+    for record in (ROOT / "benchmarks/results").glob("*.json"):
+        assert not re.findall(r'[ "=]/\w+/[^\s"]*', record.read_text()), record.name
