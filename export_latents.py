@@ -27,7 +27,7 @@ from common import evaluation, pictures
 from common.cli import UserError, atomic_path, read_json, start_script
 from common.data import Dataset, open_split, ordered
 from common.run import get_device
-from importers.sources import frame_sources
+from importers.dataset.sources import frame_sources
 from trained.loading import load_run
 
 SPLITS = ("train", "test")

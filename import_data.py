@@ -23,64 +23,25 @@ from typing import Any
 
 import tyro
 
-from common.action_columns import Column
 from common.cli import UserError, keep_settings, start_script
+from common.robot.action_columns import Column
 from common.tasks import TASKS
-from importers import adding, legacy, resume
-from importers.actions import read_actions
-from importers.arrays import Arrays, Hdf5, read_arrays
-from importers.authors import (
+from compat import legacy
+from importers.dataset import adding, resume, write_dataset
+from importers.readers.arrays import Arrays, Hdf5, read_arrays
+from importers.readers.authors import (
     Authors,
-    convert,
-    episode_ends,
     import_published,
     keep_strength,
     published_columns,
-    unfinished_episode,
-    write_published,
 )
-from importers.dataset import write_dataset
-from importers.hdf5 import read_hdf5
-from importers.legacy import Legacy
-from importers.lerobot import Lerobot, fetch, read_lerobot
-from importers.recordings import PERCENTILES, SPLITS, Recording, Settings, as_categories, cut, normalise_actions
-from importers.shards import make_shard
-from importers.videos import Videos, beside, read_videos
-
-# With the names that other code may import from here, although they are defined in importers/.
-__all__ = [
-    "PERCENTILES",
-    "SHARD_BYTES",
-    "SPLITS",
-    "Authors",
-    "Lerobot",
-    "Recording",
-    "Settings",
-    "Videos",
-    "as_categories",
-    "beside",
-    "convert",
-    "cut",
-    "episode_ends",
-    "fetch",
-    "keep_strength",
-    "main",
-    "make",
-    "make_published",
-    "make_shard",
-    "normalise_actions",
-    "published_columns",
-    "read_actions",
-    "read_hdf5",
-    "read_lerobot",
-    "read_videos",
-    "unfinished_episode",
-    "write_published",
-]
+from importers.readers.lerobot import Lerobot, read_lerobot
+from importers.readers.videos import Videos, read_videos
+from importers.recordings import SPLITS, Settings
 
 SHARD_BYTES = 250e6
 NOT_KEPT = ("data_dir", "workers", "strength", "add")  # flags that meta.json leaves out
-Source = Videos | Lerobot | Arrays | Hdf5 | Authors | Legacy
+Source = Videos | Lerobot | Arrays | Hdf5 | Authors | legacy.Legacy
 
 
 def make(
@@ -131,7 +92,7 @@ def summarise(args: Settings | Authors, folder: Path) -> None:
 
 
 def main(args: Source) -> None:
-    if isinstance(args, Legacy):
+    if isinstance(args, legacy.Legacy):
         legacy.convert(args)
         return
     folder = args.data_dir / args.name

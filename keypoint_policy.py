@@ -33,13 +33,14 @@ from sklearn.linear_model import Ridge
 from torch import Tensor, nn
 from tqdm import tqdm
 
-from common import evaluation, labels, pictures, pose
+from common import evaluation, pictures
 from common.cli import UserError, atomic_path, env_and_quick
 from common.data import Batch, Dataset, ahead, open_split
 from common.device import get_device
 from common.locks import lock
 from common.masks import unpack_masks
-from common.pose import COLORS, LEVELS
+from common.robot import labels, pose
+from common.robot.pose import COLORS, LEVELS
 from common.run import Run, read_checkpoint, read_metrics, seed_update
 from common.run.saved_script import code_of
 from common.tasks import is_meta_world

@@ -29,19 +29,20 @@ from sklearn.decomposition import PCA
 from sklearn.kernel_approximation import Nystroem
 from sklearn.model_selection import GroupKFold
 
-from common import action_columns, labels, pictures, pose, sources
+from common import pictures
 from common.cli import UserError, atomic_path, read_json, start_script, write_json
 from common.data import Dataset, open_split
 from common.device import get_device
 from common.evaluation import outputs
-from importers.sources import frame_sources
+from common.robot import action_columns, labels, pose, sources
+from common.robot.labels import FOLDS, choose_labelled, nmse, snap
+from importers.dataset.sources import frame_sources
 from trained.loading import load_run
 
 # What cross-validation chooses from.
 BLURS = (1 / 4, 1 / 8, 1 / 16, 1 / 32)  # standard deviation, as a share of the frame's width
 OFFSETS = ((1,), (-1, 1, 2), (-2, 1, 2, 4), (-4, 2, 4, 8), (-8, -4, -2, 2, 4, 6, 8, 12))  # frames, relative to t
 PENALTIES = (0.001, 0.01, 0.1, 1.0)
-FOLDS = 5
 TOLERANCE = 1.05  # of the best error, within which the fewest offsets are taken
 
 SMOOTHING = 4  # steps: errors that last about this long count fully, and faster ones by FAST_WEIGHT
@@ -83,25 +84,6 @@ class Args:
     """cuda, cuda:N or cpu; auto takes the GPU if there is one"""
 
     quick = False  # not a flag, but common/ reads it
-
-
-def choose_labelled(args: Args, train_set: Dataset) -> np.ndarray:
-    """The transitions whose true actions may be used, sorted."""
-    if "action" not in train_set.rows:
-        raise UserError(f"{train_set.folder} has no actions to learn from")
-    if args.num_labels is not None and args.num_episodes is not None:
-        raise UserError("give --num-labels or --num-episodes, not both")
-    count = len(train_set.labelled_transitions) if args.num_labels is None else args.num_labels
-    if args.num_episodes is not None:
-        episodes = train_set.labelling_order(args.seed)
-        if not 1 <= args.num_episodes <= len(episodes):
-            raise UserError(
-                f"--num-episodes {args.num_episodes}: {train_set.folder} has {len(episodes):,} with actions"
-            )
-        count = sum(map(len, episodes[: args.num_episodes]))
-    if count < FOLDS:
-        raise UserError(f"{train_set.folder}: {count} labels are too few, cross-validation needs {FOLDS}")
-    return train_set.labelled(count, args.seed)
 
 
 def pose_coder(train_set: Dataset, device: torch.device) -> Callable[[Dataset], Codes]:
@@ -184,12 +166,6 @@ def ridge(gram: np.ndarray, moments: np.ndarray, penalty: float) -> np.ndarray:
     return scipy.linalg.cho_solve(scipy.linalg.cho_factor(gram + penalty * np.eye(len(gram))), moments)
 
 
-def nmse(inferred: np.ndarray, true: np.ndarray, variance: float) -> float | None:
-    """Mean squared error, relative to the variance, where there are true actions. None without any, or any variance."""
-    error = np.square(inferred - true)[np.isfinite(true).all(1)]
-    return float(error.mean() / variance) if variance and len(error) else None
-
-
 def column_errors(train_set: Dataset, predicted: np.ndarray, true: np.ndarray) -> dict[str, dict[str, Any]]:
     """Each column's error in the source's units, beside that of the mean action."""
     columns = action_columns.from_meta(train_set.meta)
@@ -264,13 +240,6 @@ def cross_validate(train_set: Dataset, codes: Codes, labelled: np.ndarray) -> tu
     errors = [np.square(filtered(predicted - actions)).mean() for _, _, predicted in candidates]
     good = [candidates[number] for number in np.argsort(errors) if errors[number] <= TOLERANCE * min(errors)]
     return min(good, key=lambda candidate: len(candidate[0].offsets))
-
-
-def snap(actions: np.ndarray, switches: dict[int, np.ndarray]) -> np.ndarray:
-    """Rounds switches to their nearer value, in place. Regression turns a step into a ramp, which starts too early."""
-    for dimension, (low, high) in switches.items():
-        actions[:, dimension] = np.where(actions[:, dimension] > (low + high) / 2, high, low)
-    return actions
 
 
 def label(

@@ -11,7 +11,6 @@ It assumes a fixed camera and actions that are velocities, as in Meta-World. Onl
 from __future__ import annotations
 
 import copy
-import importlib
 import math
 import sys
 import time
@@ -432,13 +431,6 @@ def main(args: Args) -> None:
         run.evaluate(count, partial(evaluation.rollout, partial(act, of_budget), test_set, args, device))
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
     run.close()
-
-
-def __getattr__(name: str) -> Any:
-    """Released names of the paper's skeleton, which LinearLAM does not use."""
-    if name not in ("ResidualBlock", "Impala", "Encoder", "NEXT", "LATER"):
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(importlib.import_module("lapo"), name)
 
 
 if __name__ == "__main__":

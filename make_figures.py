@@ -27,15 +27,6 @@ from reports.plots import ablation_bars, line_plots
 from reports.runs import KNOWN, SWEEPS, read_runs, unfold, with_labels, with_lam_labels, with_settings, without_shared
 from reports.tables import LEGEND, compare, probe_warnings, score_tables
 
-# isort: split
-# These stay importable from here.
-from reports.averages import over_seeds, paper_numbers, with_suites  # noqa: F401
-from reports.model_figures import eigen_cam, models  # noqa: F401
-from reports.page import as_text  # noqa: F401
-from reports.paper import PAPER, SUITES  # noqa: F401
-from reports.plots import panels  # noqa: F401
-from reports.runs import METRICS, NAMES, ORDER, in_order, read_run, settings_of  # noqa: F401
-
 
 @dataclass
 class Args:

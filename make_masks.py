@@ -32,7 +32,6 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Literal, cast
 
-import numpy as np
 import tyro
 
 from common import pictures
@@ -40,8 +39,7 @@ from common.advice import mask_kind
 from common.cli import UserError, keep_settings, read_json, start_script, write_json
 from common.data import Dataset
 from common.run import get_device
-from importers.mask_import import from_folder as from_folder
-from importers.mask_import import import_masks
+from importers.masks.mask_import import import_masks
 from segmentation import sam
 from segmentation.carry import Carrier
 from segmentation.distill import train_student
@@ -50,11 +48,10 @@ from segmentation.marks import FIRST_FRAME, Flags, parse_marks, split_flags
 from segmentation.plan import Plan, from_file, from_marks, from_own_masks, keep_added_boxes
 from segmentation.preview import show_boxes
 from segmentation.prompts import Prompts, prompt_settings
-from segmentation.prompts import usual_box as usual_box
 from segmentation.quality import draw_doubtful, report, report_agreement, report_first_shard, report_motion
 from segmentation.student import load_student, save_student
 from segmentation.teacher import Teacher, choose_frames
-from segmentation.weights import checkpoint_digest
+from segmentation.weights import MODEL, checkpoint_digest
 
 SPLITS = ("train", "test")
 DISTILL_SETTINGS = ("label_episodes", "label_frames", "student_updates", "seed")
@@ -194,12 +191,6 @@ def find_prompts(args: Args, datasets: dict[str, Dataset], renders: list[str]) -
     return find_plan(args, datasets, renders).boxes
 
 
-def find_boxes(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> dict[str, np.ndarray]:
-    """The first box of each episode's prompt, by split: float64 (episodes, 4)."""
-    prompts = find_prompts(args, datasets, renders)
-    return {split: np.stack([boxes[0] for boxes in prompts[split]]) for split in prompts}
-
-
 def get_teacher(args: Args) -> Teacher:
     return Teacher(args.checkpoint, args.resolution, get_device(args.device), args.folder / "sam-labels")
 
@@ -210,7 +201,7 @@ def get_carriers(args: Args, plan: Plan, renders: list[str]) -> dict[str, Carrie
 
 
 def sam_settings(args: Args, prompts: Prompts | Plan) -> dict[str, Any]:
-    settings = {"model": sam.MODEL, "checkpoint": args.checkpoint, "resolution": args.resolution}
+    settings = {"model": MODEL, "checkpoint": args.checkpoint, "resolution": args.resolution}
     if args.checkpoint and args.checkpoint.is_file():  # finished masks do not need the file any more
         settings["checkpoint_sha256"] = checkpoint_digest(args.checkpoint)
     return settings | (prompts.settings if isinstance(prompts, Plan) else prompt_settings(prompts, bool(args.boxes)))

@@ -12,10 +12,10 @@ from pathlib import Path
 import tyro
 
 from baselines import idm
-from common import labels
 from common.cli import read_json, start_script, write_json
 from common.data import Dataset
 from common.device import get_device
+from common.robot import labels
 from trained.loading import load_weights
 
 

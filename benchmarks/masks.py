@@ -31,6 +31,7 @@ import tyro
 from common.cli import UserError, read_json, start_script, write_json
 from common.data import Dataset
 from common.device import machine
+from common.masks import count_pixels, iou
 from common.sim.envs import DMWEnv, make_env
 from common.tasks import is_meta_world
 from segmentation import sam
@@ -38,8 +39,8 @@ from segmentation.carry import Carrier
 from segmentation.labelling import with_student
 from segmentation.marks import Flags, parse_marks
 from segmentation.prompts import ROBOT_PARTS
-from segmentation.quality import count_pixels, iou
 from segmentation.student import load_student
+from segmentation.weights import load_predictor
 
 CONTROL_SUITE = "--expert laom --camera-scale 0.1 --color-scale 0.1"
 DATASETS = {
@@ -114,7 +115,7 @@ def summary(scores: np.ndarray) -> dict[str, float]:
 def track_sample(test: Dataset) -> tuple[np.ndarray, np.ndarray, float]:
     """SAM on the first frames of some episodes: these frames, their packed masks, and a frame's time at full memory."""
     settings = test.meta[f"{test.mask_source} masks"]
-    predictor = sam.load_predictor(None, settings["resolution"], torch.device("cpu"))
+    predictor = load_predictor(None, settings["resolution"], torch.device("cpu"))
     carrier = None
     if settings.get("carried"):
         datasets = {"train": Dataset(test.folder.parents[1], test.env, "train")}

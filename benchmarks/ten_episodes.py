@@ -129,7 +129,7 @@ def infer_actions(args: Args, task: str, source: str, episodes: int, seed: int, 
     else:
         flags = ["--num-episodes", episodes, "--seed", seed, "--name", name]
         flags += ["--latents", latents[source]] if source in latents else []
-        script = "-m benchmarks.masked_idm" if source == "IDM-masked" else "label_actions.py"
+        script = "-m baselines.masked_idm" if source == "IDM-masked" else "label_actions.py"
         execute(args, task, f"labels-{name}", f"{script} --mask-source sam", *flags)
     return name
 

@@ -21,7 +21,6 @@ from __future__ import annotations
 import functools
 import itertools
 import os
-import resource
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -40,7 +39,6 @@ from common.memory_maps import DiskWatch, MappedFile, will_need
 Batch = dict[str, torch.Tensor]
 THREADS = 8  # that read batches ahead of the one that is needed; each waits for the disk alone
 NO_LABELS = "no test episode has actions"  # why a metric is not measured
-MOST_FILES = resource.getrlimit(resource.RLIMIT_NOFILE)[0]  # that may be open; mapped files do not count
 
 
 def open_arrays(path: Path) -> dict[str, np.ndarray]:

@@ -7,7 +7,6 @@ import ctypes
 import multiprocessing
 import os
 import platform
-import resource
 import signal
 import threading
 from collections.abc import Callable
@@ -16,7 +15,6 @@ from typing import Any
 
 CPU_INFO = Path("/proc/cpuinfo")
 PR_SET_PDEATHSIG = 1
-MACOS_OPEN_MAX = 10_240
 
 
 def cpu_count() -> int:
@@ -39,16 +37,6 @@ def cpu_name() -> str:
             if line.startswith("model name"):
                 return line.partition(": ")[2]
     return platform.machine()
-
-
-def raise_open_file_limit() -> int:
-    """Allows as many open files as the system does, and returns their number."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for limit in (hard, max(soft, MACOS_OPEN_MAX)):  # an unlimited hard limit may be refused as the soft one
-        with contextlib.suppress(ValueError, OSError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
-            return limit
-    return soft
 
 
 def end_on_interrupt() -> None:

@@ -13,13 +13,10 @@ from typing import Any, Literal
 import numpy as np
 
 from common import media
-from common.action_columns import Column, encode, to_meta
 from common.cli import UserError
+from common.robot.action_columns import Column, encode, to_meta
 from common.system import cpu_count
-from importers import action_kinds
-from importers.action_kinds import MAX_ONE_HOT_BYTES as MAX_ONE_HOT_BYTES
-from importers.action_kinds import PERCENTILES as PERCENTILES
-from importers.actions import CHOOSE, is_damaged
+from importers.actions import CHOOSE, action_kinds, is_damaged
 from importers.masks import Masks
 
 SPLITS = ("train", "test")
@@ -166,16 +163,6 @@ def column_names(recordings: list[Recording]) -> list[str]:
     given = next((recording.action_names for recording in recordings if recording.action_names), unnamed)
     names = [name if name and not name.isdecimal() else f"action_{place}" for place, name in enumerate(given)]
     return [f"{name}_{place}" if names.count(name) > 1 else name for place, name in enumerate(names)]
-
-
-def as_categories(recordings: list[Recording]) -> None:
-    """Turns actions that are a single integer into vectors of zeros and a one. Imports use `with_columns` instead."""
-    actions = [recording.action for recording in recordings]
-    if actions and all(action.dtype.kind in "iub" and action.shape[1] == 1 for action in actions):
-        categories = action_kinds.category_values("the action", np.concatenate(actions))
-        for recording in recordings:
-            recording.action = (recording.action == categories).astype(np.float64)
-            recording.action_names = None
 
 
 def clock_ticks(times: np.ndarray) -> np.ndarray | None:

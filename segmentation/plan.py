@@ -11,7 +11,7 @@ import numpy as np
 
 from common.cli import UserError, read_json, write_json
 from common.data import Dataset
-from importers.boxes import read_boxes
+from segmentation.boxes import read_boxes
 from segmentation.labelling import MaskFile
 from segmentation.marks import Marks, Place, parse_place
 from segmentation.prompts import Prompts, box_fits, box_key, default_boxes, first_boxes, median_box, prompt_settings

@@ -10,8 +10,7 @@ from torch import Tensor
 
 from common import pictures
 from common.data import Dataset, normalise, open_arrays
-from common.masks import count_pixels as count_pixels
-from common.masks import iou as iou
+from common.masks import count_pixels, iou
 from segmentation.distill import agreement
 from segmentation.motion import draw_clips, report_still, sample_clips
 from segmentation.student import Student

@@ -17,8 +17,6 @@ from torch import Tensor, nn
 from tqdm import tqdm
 
 from common.device import autocast
-from segmentation.weights import MODEL as MODEL
-from segmentation.weights import load_predictor as load_predictor
 
 MEAN, STD = (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)  # of the pictures that SAM 2.1 was trained on
 

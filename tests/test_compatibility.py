@@ -27,9 +27,10 @@ import make_dataset
 import make_figures
 import make_masks
 import masklam
-from common import labels, releases
 from common.cli import UserError, read_json
 from common.data import Dataset
+from common.robot import labels
+from common.run import releases
 from common.saved_script import USE_SAVED_SCRIPT
 
 FINISHED = Path("runs/masklam/cheetah-run/finished/seed1")
@@ -84,10 +85,10 @@ def run_of(release: Path, script: str, variant: str) -> Path:
 
 def modules(release: Path) -> Iterator[tuple[Path, ModuleType]]:
     """Each file of the release's scripts and packages, with today's module of that name."""
-    for path in sorted([*release.glob("*.py"), *release.glob("*/[!_]*.py"), *release.glob("common/*/[!_]*.py")]):
-        parts = path.relative_to(release).with_suffix("").parts
-        if parts[0] not in ("tests", "benchmarks"):
-            yield path, importlib.import_module(".".join(parts))
+    for path in sorted(release.rglob("*.py")):
+        name = ".".join(path.relative_to(release).with_suffix("").parts).removesuffix(".__init__")
+        if name.partition(".")[0] not in ("tests", "benchmarks") and name != "common":  # the latter only held aliases
+            yield path, importlib.import_module(name)
 
 
 def test_dataset_and_masks(release):
@@ -184,6 +185,7 @@ def test_names_and_arguments_are_still_there(source):
     breaks = []
     for path, today in modules(source):
         breaks += [f"{today.__name__}.{line}" for line in api_breaks(ast.parse(path.read_text()).body, today)]
+    breaks = [line for line in breaks if line != "common.robot.sources.MOVED is gone"]  # its own table of aliases
     assert not breaks, "\n".join(breaks)
 
 

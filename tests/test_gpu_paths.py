@@ -15,7 +15,8 @@ from torchvision.models.optical_flow import raft_large
 
 import label_actions
 import lapo
-from common import pictures, releases
+from common import pictures
+from common.run import releases
 
 # Of each script the number of stages, and flags beside its defaults.
 SCRIPTS = {

@@ -21,10 +21,10 @@ from sklearn.linear_model import LinearRegression
 import keypoint_policy
 import label_actions
 from benchmarks import demo, ten_episodes
-from common import labels
 from common.cli import UserError, read_json, write_arrays
 from common.data import Dataset
 from common.evaluation import episode_seed
+from common.robot import labels
 from common.run import Run, read_checkpoint, read_metrics
 from reports.paper import DMW
 from reports.runs import read_runs

@@ -10,11 +10,12 @@ import tiny_runs
 import torch
 
 import label_actions
-from benchmarks import idm_labels, many_labels, masked_idm
-from common import labels, pose
+from baselines import masked_idm
+from benchmarks import idm_labels, many_labels
 from common.cli import UserError, read_json, write_arrays
 from common.data import Dataset, open_arrays
 from common.masks import dilate
+from common.robot import labels, pose
 
 
 @pytest.fixture

@@ -21,15 +21,15 @@ import torch
 from checkout import require_git
 from old_versions import RELEASE_DATASET, RELEASES, SIZE, run_main
 
-import common
 import linear_lam
 import make_dataset
 import make_masks
-from common import MOVED, cli, device, pictures, system
+from common import cli, device, pictures, system
 from common.cli import UserError, read_json, write_json
 from common.installation import ROOT
 from common.masks import iou
 from common.run.saved_script import imports, uses_autocast
+from compat.names import MOVED
 from segmentation.student import Student, save_student
 from trained.inference import TrainedRun
 
@@ -39,6 +39,34 @@ FILES = {
     f"{package}.{path.stem}".removesuffix(".__init__"): path
     for package in WHEEL["packages"]
     for path in (ROOT / package.replace(".", "/")).glob("*.py")
+}
+SOURCES = FILES | {name: ROOT / f"{name}.py" for name in SCRIPTS}
+OLD_MODULES = [old for old in MOVED if ":" not in old]
+OLD_ATTRIBUTES = [old for old in MOVED if ":" in old]
+# From the top down. A module imports from its own folder and from those after it.
+FOLDERS = [
+    "benchmarks",
+    "compat",
+    "scripts",
+    "reports",
+    "trained",
+    "baselines",
+    "segmentation",
+    "importers.readers",
+    "importers.dataset",
+    "importers.recordings",
+    "importers.masks",
+    "importers.files",
+    "importers.actions",
+    "importers",
+    "common.robot",
+    "common",
+]
+INTO_COMPAT = {  # the product's only lines of it
+    ("common", "compat.aliases"),
+    ("import_data", "compat"),
+    ("import_data", "compat.legacy"),
+    ("importers.dataset.sources", "compat.replay"),
 }
 
 
@@ -56,51 +84,74 @@ def python(*words, cwd):
     return subprocess.run([sys.executable, *words], cwd=cwd, env=environment, capture_output=True, text=True)
 
 
-def test_common_imports_nothing_above_it():
-    above = {*SCRIPTS, *WHEEL["packages"], "benchmarks"} - {"common"}
-    for path in ROOT.glob("common/**/*.py"):
-        assert not {name.partition(".")[0] for name in imports(path)} & above, path
+def floor(module):
+    name = "scripts" if module in SCRIPTS else module
+    return next(index for index, folder in enumerate(FOLDERS) if f"{name}.".startswith(f"{folder}."))
 
 
-def test_the_source_uses_no_old_path():
-    for path in [*FILES.values(), *(ROOT / f"{name}.py" for name in SCRIPTS), *ROOT.glob("benchmarks/*.py")]:
-        assert not imports(path) & MOVED.keys(), path
+def test_no_import_runs_upward():
+    upward = {
+        (name, imported)
+        for name, path in SOURCES.items()
+        for imported in imports(path)
+        if (imported in SOURCES or imported.startswith("benchmarks")) and floor(imported) < floor(name)
+    }
+    assert upward == INTO_COMPAT
 
 
-def test_the_wheel_has_what_the_old_paths_lead_to():
-    assert set(MOVED.values()) <= FILES.keys()
+def test_the_wheel_has_every_folder():
+    tops = {package.partition(".")[0] for package in WHEEL["packages"]}
+    assert {path for top in tops for path in (ROOT / top).rglob("*.py")} == set(FILES.values())
+
+
+def test_the_source_uses_no_old_name():
+    old = {name.replace(":", ".") for name in MOVED}
+    for path in [*SOURCES.values(), *ROOT.glob("benchmarks/*.py")]:
+        assert not imports(path) & old, path
+
+
+def test_the_wheel_has_what_the_old_names_lead_to():
+    assert {new.partition(":")[0] for new in MOVED.values()} <= SOURCES.keys()
 
 
 @pytest.mark.parametrize("commit", RELEASES)
 def test_every_released_module_is_found(commit):
     files = [Path(name) for name in git("ls-tree", "-r", "--name-only", commit).split() if name.endswith(".py")]
-    names = [".".join(path.with_suffix("").parts) for path in files if path.parts[0] != "tests"]
+    names = [".".join(path.with_suffix("").parts) for path in files if path.parts[0] not in ("tests", "benchmarks")]
     assert "common.data" in names
     assert not [name for name in names if not importlib.util.find_spec(name)]
 
 
-@pytest.mark.parametrize("old", MOVED)
-@pytest.mark.parametrize(
-    "statement",
-    [
-        "import common.{0}; module = common.{0}",
-        "import common.{0} as module",
-        "from common import {0} as module",
-        "import common; module = common.{0}",
-        "import importlib; module = importlib.import_module('common.{0}')",
-    ],
-)
-def test_an_old_path_gives_the_same_module(old, statement):
-    name = old.removeprefix("common.")
-    sys.modules.pop(old, None)
-    vars(common).pop(name, None)
-    names = {}
-    exec(statement.format(name), names)
-    assert names["module"] is sys.modules[old] is sys.modules[MOVED[old]]
-    assert names["module"].__spec__.name == MOVED[old]
+@pytest.mark.parametrize("old", OLD_MODULES)
+def test_an_old_path_gives_the_same_module(old):
+    package, name = old.split(".")
+    for statement in (
+        f"import {old}; module = {old}",
+        f"import {old} as module",
+        f"from {package} import {name} as module",
+        f"import {package}; module = {old}",
+        f"import importlib; module = importlib.import_module('{old}')",
+    ):
+        sys.modules.pop(old, None)
+        vars(importlib.import_module(package)).pop(name, None)
+        names = {}
+        exec(statement, names)
+        assert names["module"] is sys.modules[MOVED[old]], statement
+        assert names["module"].__spec__.name == MOVED[old]
 
 
-@pytest.mark.parametrize("old", MOVED)
+@pytest.mark.parametrize("old", OLD_ATTRIBUTES)
+def test_an_old_attribute_gives_the_same_object(old):
+    module, name = old.split(":")
+    place, _, new_name = MOVED[old].partition(":")
+    value = getattr(importlib.import_module(place), new_name or name)
+    for wanted in (name, "*"):
+        names = {}
+        exec(f"from {module} import {wanted}", names)
+        assert names[name] is value
+
+
+@pytest.mark.parametrize("old", OLD_MODULES)
 def test_names_under_an_old_path(old):
     module = importlib.import_module(MOVED[old])
     name, value = next(item for item in vars(module).items() if getattr(item[1], "__module__", "") == MOVED[old])
@@ -113,7 +164,8 @@ def test_names_under_an_old_path(old):
 
 
 def test_unknown_modules_are_still_unknown():
-    assert not hasattr(common, "nothing")
+    for module in ("common", "importers.recordings", "import_data"):
+        assert not hasattr(importlib.import_module(module), "nothing")
     with pytest.raises(ModuleNotFoundError, match=r"common\.nothing"):
         importlib.import_module("common.nothing")
 
@@ -126,6 +178,19 @@ def test_an_old_path_in_a_new_process(tmp_path):
     sys.modules.pop("common.meshes", None)
     names = runpy.run_module("common.meshes", run_name="__main__")
     assert "simplify_meshes" in names and Path(names["__file__"]) == FILES["common.sim.meshes"]
+
+
+def test_old_names_as_the_first_import(tmp_path):
+    """Each package that has lost a module must load the aliases itself."""
+    for old in {old.partition(".")[0]: old for old in OLD_MODULES}.values():
+        ended = python("-c", f"import importlib.util; assert importlib.util.find_spec('{old}')", cwd=tmp_path)
+        assert ended.returncode == 0, ended.stderr
+    assert python("-c", "from import_data import cut", cwd=tmp_path).returncode == 0
+
+
+def test_a_program_may_have_a_compat_of_its_own(tmp_path):
+    (tmp_path / "compat.py").touch()
+    assert python("-c", "import common.cli", cwd=tmp_path).returncode == 0
 
 
 def test_imports_change_nothing_in_the_process(tmp_path):
@@ -141,7 +206,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 resource.setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 matplotlib.use("svg")
 before = state()
-for name in {[*MOVED, *FILES, *SCRIPTS]}:
+for name in {[*OLD_MODULES, *SOURCES]}:
     importlib.import_module(name)
     assert state() == before, (name, state() - before)
 """

@@ -11,10 +11,10 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from common import action_columns
 from common.cli import UserError, read_json
 from common.device import get_device
-from common.sources import dataset_frame
+from common.robot import action_columns
+from common.robot.sources import dataset_frame
 from trained.global_state import keep_global_state
 from trained.inference import STACK
 from trained.loading import load_policy_and_decoder, load_script, load_weights

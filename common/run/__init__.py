@@ -29,7 +29,6 @@ from common.data import NO_LABELS, Dataset
 from common.device import describe, get_device, machine
 from common.installation import code_version
 from common.run import run_folder
-from common.run.saved_script import code_of as code_of
 from common.run.saved_script import require_same_code, save_code, uses_autocast
 from common.run.tracking import Tracker
 from common.system import core_minutes

@@ -13,7 +13,6 @@ from pathlib import Path
 
 from common.cli import UserError, atomic_path
 from common.installation import ROOT, installed
-from common.releases import is_released
 
 # An environment variable, not a flag, so that it also reaches copies of older scripts.
 USE_SAVED_SCRIPT = "MASKLAM_USE_SAVED_SCRIPT"
@@ -86,6 +85,12 @@ def save_code(script: Path, folder: Path) -> None:
         if not (folder / name).exists():
             with atomic_path(folder / name) as path:
                 shutil.copy(source, path)
+
+
+def is_released(path: Path) -> bool:
+    from common.run import releases  # not at the top: `python -m` warns of a module that its package has imported
+
+    return releases.is_released(path)
 
 
 def same_code(path: Path, saved: Path) -> bool:

@@ -29,7 +29,11 @@ def defined_names(node: ast.stmt) -> list[str]:
         return [node.name]
     if isinstance(node, ast.AnnAssign):
         return [node.target.id]
+    if isinstance(node, ast.ImportFrom):  # `import x as x` exports x
+        return [alias.name for alias in node.names if alias.name == alias.asname]
     targets = node.targets if isinstance(node, ast.Assign) else []
+    if [ast.unparse(target) for target in targets] == ["__all__"]:
+        return ast.literal_eval(node.value)
     names = [name for target in targets for name in ast.walk(target) if isinstance(name, ast.Name)]
     return [name.id for name in names if isinstance(name.ctx, ast.Store) and name.id != "_"]
 

@@ -17,7 +17,7 @@ import tyro
 from PIL import Image
 
 import import_data
-from common.action_columns import decode, from_meta
+from common.robot.action_columns import decode, from_meta
 
 T = 12
 CAMERA = "observation.images.top"

@@ -6,12 +6,12 @@ import numpy as np
 import pytest
 from import_inputs import ACTIONS, ALL, MASKS, T, new, run, write_lerobot, write_video, write_videos
 
-from common.action_columns import decode, from_meta
 from common.cli import UserError
 from common.data import Dataset
-from common.sources import frame_sources, read_listing
-from importers import adding
-from importers.mask_import import import_masks
+from common.robot.action_columns import decode, from_meta
+from common.robot.sources import frame_sources, read_listing
+from importers.dataset import adding
+from importers.masks.mask_import import import_masks
 
 
 def files(folder):

@@ -181,7 +181,7 @@ def test_an_import_without_fingerprints_resumes(tmp_path, misread):
 
 def test_an_episode_is_not_held_in_memory(tmp_path, monkeypatch):
     write_videos(tmp_path / "in", numbers=range(100))
-    monkeypatch.setattr("importers.shards.BUFFER_BYTES", 600_000)
+    monkeypatch.setattr("importers.dataset.shards.BUFFER_BYTES", 600_000)
     with monkeypatch.context() as patch:
         patch.setattr("import_inputs.stored", lambda folder: [])
         tracemalloc.start()

@@ -21,7 +21,7 @@ from common import evaluation
 from common.cli import UserError, write_json
 from common.data import Dataset, open_split
 from common.envs import make_test_env
-from importers.legacy import Legacy, convert
+from compat.legacy import Legacy, convert
 
 BOTH = pytest.mark.parametrize("commit", ["9e298c7", "89433e0"])
 

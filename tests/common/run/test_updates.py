@@ -11,9 +11,9 @@ import tiny_runs
 import torch
 from checkout import ROOT, without_users_scripts
 
-from common import releases
 from common.cli import UserError
 from common.loading import saved_package
+from common.run import releases
 from common.saved_script import USE_SAVED_SCRIPT, require_same_code
 from trained.control import dataset_meta, load_policy
 
@@ -27,7 +27,7 @@ class Executed(Exception):
 def test_the_scripts_of_this_commit_are_known_as_released():
     scripts = without_users_scripts(releases.saved_by_runs(ROOT))
     missing = [path.name for path in scripts if not releases.is_released(path)]
-    assert not missing, f"before you commit {', '.join(missing)}, run: python -m common.releases"
+    assert not missing, f"before you commit {', '.join(missing)}, run: python -m common.run.releases"
 
 
 def test_line_endings_do_not_matter(tmp_path):

@@ -1,0 +1,111 @@
+"""Inferred actions, stored beside a dataset under a name, as masks are.
+
+    data/push/actions-ten.json             how they were made
+    data/push/train/00000.actions-ten.h5   `action` float32 (T, A), NaN at an episode's last frame; `labelled` bool (T,)
+
+Where `labelled` is true, the action is the true one, and the others were inferred from these.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from common import advice
+from common.cli import UserError, keep_settings, read_json, write_arrays
+from common.data import Dataset, open_arrays
+from common.robot import action_columns
+
+TRUE = "true"  # the name of the dataset's own actions
+FOLDS = 5
+
+
+def files(dataset: Dataset, name: str) -> list[Path]:
+    return [dataset.folder / f"{shard:05d}.actions-{name}.h5" for shard in range(len(dataset.shards))]
+
+
+def settings_path(dataset: Dataset, name: str) -> Path:
+    return dataset.folder.parent / f"actions-{name}.json"
+
+
+def switches(dataset: Dataset, actions: np.ndarray) -> dict[int, np.ndarray]:
+    """The dimensions of actions (N, A) that take exactly two values, such as a gripper's, with these values."""
+    columns = action_columns.from_meta(dataset.meta)
+    single = [place.start for place in action_columns.dimensions(columns) if place.stop == place.start + 1]
+    return {dimension: values for dimension in single if len(values := np.unique(actions[:, dimension])) == 2}
+
+
+def claim(dataset: Dataset, name: str, settings: dict[str, Any]) -> None:
+    """Records how the actions of this name are made. UserError if some were made in another way."""
+    if not re.fullmatch(r"[\w-]+", name) or name == TRUE:
+        raise UserError(f"--name {name}: take letters, digits and hyphens, but not {TRUE}")
+    path, pattern = settings_path(dataset, name), f"*/[0-9]*.actions-{name}.h5"
+    if not any(path.parent.glob(pattern)):  # an earlier try made nothing
+        path.unlink(missing_ok=True)
+    keep_settings(path, settings, f"Repeat them to resume, take another --name, or delete {path.parent / pattern}.")
+
+
+def write(dataset: Dataset, name: str, inferred: np.ndarray, labelled: np.ndarray) -> None:
+    """Stores actions (N, A) for all transitions of a split. The transitions `labelled` keep their true actions."""
+    actions = np.full((dataset.shard_start[-1], inferred.shape[1]), np.nan, np.float32)
+    actions[dataset.transitions] = inferred
+    actions[labelled] = dataset.rows["action"][labelled]
+    is_labelled = np.zeros(len(actions), bool)
+    is_labelled[labelled] = True
+    for path, (start, end) in zip(files(dataset, name), itertools.pairwise(dataset.shard_start)):
+        write_arrays(path, {"action": actions[start:end], "labelled": is_labelled[start:end]})
+
+
+def read(dataset: Dataset, name: str) -> tuple[np.ndarray, np.ndarray]:
+    """The actions (T, A) of a split, and the transitions whose action is the true one.
+
+    Adds their settings to `dataset.meta`, since a run depends on them.
+    """
+    if name == TRUE:
+        if "action" not in dataset.rows:
+            raise UserError(f"{dataset.folder} has no true actions")
+        return dataset.rows["action"], dataset.labelled_transitions
+    paths = files(dataset, name)
+    if missing := [path for path in paths if not path.exists()]:
+        command = advice.command("label_actions.py", dataset.folder.parent, "--name", name)
+        raise UserError(f"{missing[0]} is missing; make the actions with `{command}`, or use --actions {TRUE}")
+    dataset.meta[f"{name} actions"] = read_json(settings_path(dataset, name))
+    shards = [open_arrays(path) for path in paths]
+    labelled = np.flatnonzero(np.concatenate([shard["labelled"] for shard in shards]))
+    return np.concatenate([shard["action"] for shard in shards]), labelled
+
+
+def choose_labelled(args: Any, train_set: Dataset) -> np.ndarray:
+    """The transitions whose true actions may be used, sorted. args: num_labels, num_episodes and seed."""
+    if "action" not in train_set.rows:
+        raise UserError(f"{train_set.folder} has no actions to learn from")
+    if args.num_labels is not None and args.num_episodes is not None:
+        raise UserError("give --num-labels or --num-episodes, not both")
+    count = len(train_set.labelled_transitions) if args.num_labels is None else args.num_labels
+    if args.num_episodes is not None:
+        episodes = train_set.labelling_order(args.seed)
+        if not 1 <= args.num_episodes <= len(episodes):
+            raise UserError(
+                f"--num-episodes {args.num_episodes}: {train_set.folder} has {len(episodes):,} with actions"
+            )
+        count = sum(map(len, episodes[: args.num_episodes]))
+    if count < FOLDS:
+        raise UserError(f"{train_set.folder}: {count} labels are too few, cross-validation needs {FOLDS}")
+    return train_set.labelled(count, args.seed)
+
+
+def snap(actions: np.ndarray, switches: dict[int, np.ndarray]) -> np.ndarray:
+    """Rounds switches to their nearer value, in place. Regression turns a step into a ramp, which starts too early."""
+    for dimension, (low, high) in switches.items():
+        actions[:, dimension] = np.where(actions[:, dimension] > (low + high) / 2, high, low)
+    return actions
+
+
+def nmse(inferred: np.ndarray, true: np.ndarray, variance: float) -> float | None:
+    """Mean squared error, relative to the variance, where there are true actions. None without any, or any variance."""
+    error = np.square(inferred - true)[np.isfinite(true).all(1)]
+    return float(error.mean() / variance) if variance and len(error) else None

@@ -1,0 +1,8 @@
+"""What keeps released programs and stored files working. No method needs it.
+
+names.py    the table from each released name to its place today
+aliases.py  answers imports from that table
+retired.py  released definitions that the product no longer calls; hdf5.py holds one more
+legacy.py   `import_data.py legacy`: converts datasets and runs of the oldest formats
+replay.py   recovers the frame numbers of imports that did not store them
+"""

@@ -1,0 +1,66 @@
+"""Released definitions that the product no longer calls. compat/names.py leads their old names here."""
+
+from __future__ import annotations
+
+import contextlib
+import resource
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+
+from common.data import Dataset
+from importers.actions import action_kinds, load_actions
+from importers.masks.mask_import import open_shard, packed
+from importers.readers.lerobot import named_actions
+from importers.readers.videos import companion
+from importers.recordings import Recording
+from make_masks import Args, find_prompts
+
+MACOS_OPEN_MAX = 10_240
+MOST_FILES = resource.getrlimit(resource.RLIMIT_NOFILE)[0]  # that may be open; mapped files do not count
+
+
+def raise_open_file_limit() -> int:
+    """Allows as many open files as the system does, and returns their number."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    for limit in (hard, max(soft, MACOS_OPEN_MAX)):  # an unlimited hard limit may be refused as the soft one
+        with contextlib.suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+            return limit
+    return soft
+
+
+def read_actions(path: Path) -> np.ndarray:
+    """(rows, A), integers if the file has no other numbers."""
+    return load_actions(path).values
+
+
+def episode_actions(rows: pd.DataFrame, features: list[str]) -> np.ndarray:
+    return named_actions(rows, features).values
+
+
+def from_folder(folder: Path, dataset: Dataset, number: int, render: str) -> np.ndarray:
+    """The masks of a shard in one render, bit-packed uint8 (T, H*W/8)."""
+    return packed(open_shard(folder, dataset, number, render, ()), dataset, number)
+
+
+def as_categories(recordings: list[Recording]) -> None:
+    """Turns actions that are a single integer into vectors of zeros and a one. Imports use `with_columns` instead."""
+    actions = [recording.action for recording in recordings]
+    if actions and all(action.dtype.kind in "iub" and action.shape[1] == 1 for action in actions):
+        categories = action_kinds.category_values("the action", np.concatenate(actions))
+        for recording in recordings:
+            recording.action = (recording.action == categories).astype(np.float64)
+            recording.action_names = None
+
+
+def beside(folder: Path | None, clip: Path, root: Path, suffixes: tuple[str, ...]) -> Path | None:
+    """What belongs to a clip: it lies in another folder under the same name."""
+    return None if folder is None else companion(folder, clip, root, suffixes)
+
+
+def find_boxes(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> dict[str, np.ndarray]:
+    """The first box of each episode's prompt, by split: float64 (episodes, 4)."""
+    prompts = find_prompts(args, datasets, renders)
+    return {split: np.stack([boxes[0] for boxes in prompts[split]]) for split in prompts}

@@ -1,0 +1,47 @@
+"""The recording, frame number and time that each frame of a dataset comes from."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import numpy as np
+
+from common import media
+from common.cli import UserError, read_json
+from common.robot.sources import Sources, episode_lengths, read_listing, source_file
+
+
+def frame_sources(folder: Path, split: str) -> Sources:
+    """Where each frame of a split comes from. `folder` is the dataset's, such as data/mine.
+
+    A simulated episode is a recording of its own, such as train/00003, without times. Older imports kept no frame
+    numbers: see `compat.replay` for how they are recovered.
+    """
+    meta = read_json(folder / "meta.json")
+    shards = [folder / split / f"{number:05d}.h5" for number in range(meta["shards"][split])]
+    by_shard = [episode_lengths(shard) for shard in shards]
+    lengths = [length for each in by_shard for length in each]
+    listing = read_listing(folder)
+    if not listing:
+        names = np.array([f"{split}/{episode:05d}" for episode in range(len(lengths))], object)
+        frame = np.concatenate([np.arange(length) for length in lengths])
+        return Sources(names.repeat(lengths), frame, np.full(len(frame), np.nan))
+
+    rows = [row for row in listing if row["split"] == split][: len(lengths)]
+    if [int(row["frames"]) for row in rows] != lengths:
+        raise UserError(f"{folder / 'episodes.csv'} does not list the episodes of {folder / split}")
+    frame = np.empty(sum(lengths), np.int64)
+    time = np.empty(sum(lengths))
+    if not all(source_file(shard).exists() for shard in shards):
+        from compat.replay import replay  # only for old datasets: it needs the readers
+
+        frame[:], time[:] = (values[: len(frame)] for values in replay(folder, meta, listing, split))
+    start = 0
+    for shard, each in zip(shards, by_shard):
+        here = slice(start, start + sum(each))
+        if (path := source_file(shard)).exists():
+            with media.naming(path), np.load(path) as stored:
+                frame[here] = stored["frame"]
+                time[here] = stored["time"]
+        start = here.stop
+    return Sources(np.array([row["recording"] for row in rows], object).repeat(lengths), frame, time)

@@ -1,0 +1,1 @@
+"""Finding and opening what is on disk."""

@@ -1,0 +1,1 @@
+"""One reader for each source: from its files to recordings."""

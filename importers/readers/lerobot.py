@@ -1,0 +1,245 @@
+"""Datasets in LeRobot's formats v2.1 and v3.0, with frames in videos or in the tables."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import json
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import pyarrow.parquet as pq
+import tyro
+from tqdm import tqdm
+
+from common import media
+from common.cli import UserError
+from importers.actions import CHOOSE, Actions, is_damaged, join_arrays
+from importers.files.robots import choose_actions, choose_camera, decode_image, skipping
+from importers.files.stores import refuse_rlds
+from importers.readers.pixels import as_upright_rgb
+from importers.recordings import Recording, Settings
+
+ORDER_COLUMNS = ("frame_index", "index", "timestamp")  # the first one that a table has orders an episode's rows
+
+
+@dataclass(frozen=True, kw_only=True)
+class Lerobot(Settings):
+    """A robot dataset in LeRobot's format v2.1 or v3.0. Broken episodes are left out and listed."""
+
+    folder: tyro.conf.Positional[str]
+    """its folder, or its name on the Hugging Face hub (user/name)"""
+    camera: str | None = None
+    """which camera, if there are several"""
+    action: str = "action"
+    """the features that hold the actions, joined by commas, or their common prefix; none imports only frames"""
+
+
+def fetch(folder: str, files: list[str]) -> Path:
+    """The folder of a data set. Of one on the hub, it then holds these files."""
+    if Path(folder).is_dir():
+        return Path(folder)
+    from huggingface_hub import snapshot_download  # only here: it takes a while
+
+    with media.naming(Path(folder)):
+        return Path(snapshot_download(folder, repo_type="dataset", allow_patterns=files))
+
+
+def read_info(root: Path) -> dict[str, Any]:
+    """meta/info.json, with each feature reduced to its dtype, and the names of its columns under `names`."""
+    if not (root / "meta/info.json").exists():
+        refuse_rlds(root)
+    with media.naming(root / "meta/info.json"):
+        info = json.loads((root / "meta/info.json").read_bytes())
+        if missing := [key for key in ("codebase_version", "fps", "features") if not info.get(key)]:
+            raise ValueError(f"it has no {missing[0]}; LeRobot v2 and v3 are supported")
+        names = {name: flat_names(feature.get("names")) for name, feature in info["features"].items()}
+        return info | {
+            "features": {name: feature["dtype"] for name, feature in info["features"].items()},
+            "names": names,
+        }
+
+
+def flat_names(names: Any) -> list[str]:
+    """A feature's names come as a list, a list in a list, or a dictionary such as {"motors": [...]}."""
+    if isinstance(names, dict):
+        is_numbered = all(isinstance(place, int) for place in names.values())
+        names = sorted(names, key=names.__getitem__) if is_numbered else [*names.values()]
+    if isinstance(names, list):
+        return [name for each in names for name in flat_names(each)]
+    return [names] if isinstance(names, str) else []
+
+
+def read_listing(root: Path, info: dict[str, Any], camera: str) -> dict[int, dict[str, Any]]:
+    """The metadata of each episode. An interrupted recording leaves its last line or file unfinished."""
+    listing = {}
+    if str(info["codebase_version"]) < "v3":
+        path = root / "meta/episodes.jsonl"
+        with media.naming(path):
+            lines = path.read_bytes().splitlines()
+        for number, line in enumerate(lines, 1):
+            if line.strip():
+                with skipping(path, f"line {number}"):
+                    entry = json.loads(line)
+                    listing[int(entry["episode_index"])] = entry
+        return listing
+    for path in sorted((root / "meta/episodes").rglob("[!.]*.parquet")):
+        with skipping(path), pq.ParquetFile(path) as file:
+            columns = [name for name in file.schema_arrow.names if not name.startswith("stats/")]
+            for row in file.read(columns).to_pylist():
+                entry = {name.removeprefix(f"videos/{camera}/"): value for name, value in row.items()}
+                listing[int(entry["episode_index"])] = entry
+    return listing
+
+
+def video_name(info: dict[str, Any], camera: str, entry: dict[str, Any]) -> str:
+    chunk = entry["episode_index"] // info.get("chunks_size", 1000)
+    # pandas stores a column of integers as floats if one value is missing.
+    indices = {name: int(entry[name]) for name in ("chunk_index", "file_index") if name in entry}
+    return info["video_path"].format(**entry | indices | {"video_key": camera, "episode_chunk": chunk})
+
+
+def read_tables(root: Path, features: list[str], chosen: range) -> dict[int, list[pd.DataFrame]]:
+    """The rows of each episode, with the file and the row that they come from."""
+    episodes = defaultdict(list)
+    for path in sorted((root / "data").rglob("[!.]*.parquet")):
+        with skipping(path), pq.ParquetFile(path) as file:
+            names = file.schema_arrow.names
+            if missing := [name for name in ("episode_index", *features) if name not in names]:
+                raise ValueError(f"it has no column {missing[0]}")
+            scalars = [name for name in ("episode_index", *ORDER_COLUMNS) if name in names]
+            table = file.read([*scalars, *features]).to_pandas(ignore_metadata=True)
+            for name in scalars:
+                if table[name].dtype == object:  # lists of one number
+                    table[name] = np.concatenate(table[name].tolist())
+            for number, rows in table.assign(file=path, row=np.arange(len(table))).groupby("episode_index"):
+                if int(number) in chosen:
+                    episodes[int(number)].append(rows)
+    return episodes
+
+
+def ordered_rows(parts: list[pd.DataFrame]) -> pd.DataFrame:
+    if not parts:
+        raise UserError("no readable table has its rows")
+    rows = pd.concat(parts)
+    for column in ORDER_COLUMNS:
+        if column in rows:
+            if rows[column].duplicated().any() or rows[column].isna().any():
+                raise UserError(f"{rows['file'].iloc[-1]} repeats or lacks values of {column}")
+            return rows.sort_values(column)
+    return rows
+
+
+def named_actions(
+    rows: pd.DataFrame, features: list[str], columns: Sequence[str] = (), names: dict[str, list[str]] | None = None
+) -> Actions:
+    if not features:
+        return Actions(np.empty((len(rows), 0)))
+    path = rows["file"].iloc[0]
+    arrays = {}
+    with media.naming(path):
+        for name in features:
+            values = np.stack(rows[name].tolist()) if rows[name].dtype == object else rows[name].to_numpy()
+            arrays[name] = np.array(values.tolist()) if values.dtype == object else values
+        actions = join_arrays(path, arrays, columns, names)
+        for column in np.flatnonzero(is_damaged(actions.values[:-1]).any(axis=0)):
+            raise ValueError(f"{(actions.titles or [])[column]} has values that are not finite; {CHOOSE}")
+    return actions
+
+
+def is_whole(rows: pd.DataFrame, entry: dict[str, Any]) -> bool:
+    has_gaps = "frame_index" in rows and (np.diff(rows["frame_index"]) != 1).any()
+    return not has_gaps and len(rows) == entry.get("length", len(rows))
+
+
+def episode_times(clip: Path, times: np.ndarray, rows: pd.DataFrame, entry: dict[str, Any], fps: float) -> np.ndarray:
+    """Of the `times` of a video's frames, the one for each row."""
+    half = 0.5 / fps
+    begin = entry.get("from_timestamp", times[0])
+    times = times[(begin - half < times) & (times < entry.get("to_timestamp", np.inf) - half)]
+    if len(times) == len(rows):
+        return times
+    if len(times) > len(rows) and "timestamp" in rows and is_whole(rows, entry):
+        wanted = begin + rows["timestamp"].to_numpy(np.float64)
+        nearest = times[np.searchsorted((times[:-1] + times[1:]) / 2, wanted)]
+        if (abs(nearest - wanted) < half).all() and (np.diff(nearest) > 0).all():
+            tqdm.write(f"{clip}: skipped {len(times) - len(rows)} frames that no row's timestamp names")
+            return nearest
+    raise UserError(f"{clip} has {len(times)} frames for {len(rows)} rows in {rows['file'].iloc[0]}")
+
+
+def cells_from(path: Path, column: str, start: int) -> Iterator[tuple[int, Any]]:
+    """Row numbers and cells of a column from `start` on, without loading all of it."""
+    with pq.ParquetFile(path, buffer_size=1 << 20, pre_buffer=False) as file:
+        starts = np.cumsum([0, *(file.metadata.row_group(group).num_rows for group in range(file.num_row_groups))])
+        first = int(np.searchsorted(starts, start, "right")) - 1
+        row = int(starts[first])
+        for batch in file.iter_batches(32, range(first, file.num_row_groups), [column], use_threads=False):
+            if row + len(batch) > start:
+                yield from enumerate(batch[0], row)
+            row += len(batch)
+
+
+def table_frames(root: Path, camera: str, places: list[tuple[Path, int]], numbers: np.ndarray) -> Iterator[np.ndarray]:
+    for path, group in itertools.groupby((places[number] for number in numbers), lambda place: place[0]):
+        with media.naming(path):
+            previous = np.inf
+            for _, wanted in group:
+                if wanted < previous:
+                    cells = cells_from(path, camera, wanted)
+                previous = wanted
+                image = next(cell for row, cell in cells if row == wanted).as_py()
+                if isinstance(image, dict):
+                    image = image.get("bytes") or (root / image["path"]).read_bytes()
+                yield decode_image(image, deep=True)
+
+
+def read_lerobot(args: Lerobot) -> list[Recording]:
+    chosen = args.episode_range()
+    root = fetch(args.folder, ["meta/*"])
+    info = read_info(root)
+    videos = [name for name, dtype in info["features"].items() if dtype == "video"]
+    cameras = videos + [name for name, dtype in info["features"].items() if dtype == "image"]
+    camera = choose_camera(args.folder, cameras, args.camera or (videos[0] if len(videos) == 1 else None))
+    if len(cameras) > 1:
+        print(f"camera: {camera}, of {', '.join(cameras)}")
+    features = choose_actions(args.folder, [name for name in info["features"] if name not in cameras], args.action)
+    listing = {number: entry for number, entry in read_listing(root, info, camera).items() if number in chosen}
+
+    files = [f"videos/*{camera}/*", f"images/*{camera}/*"]
+    if args.episodes and camera in videos:
+        files = []
+        for number, entry in listing.items():
+            with skipping(root / "meta", f"episode {number}"):
+                files.append(video_name(info, camera, entry))
+    fetch(args.folder, ["data/*", *files])
+    tables = read_tables(root, features, chosen)
+
+    frame_times = functools.lru_cache(4)(media.frame_times)  # in v3.0 a video holds many episodes
+    recordings = []
+    for number in tqdm([*listing, *sorted(tables.keys() - listing.keys())], "looking at episodes"):
+        name = f"episode {number}"
+        with skipping(root / "meta", name):
+            if number not in listing:
+                raise UserError(f"{root / 'meta'} does not list it")
+            rows = ordered_rows(tables.pop(number, []))
+            frames = np.arange(len(rows))
+            read_frames = None
+            if camera in videos:
+                clip = root / video_name(info, camera, listing[number])
+                times = episode_times(clip, frame_times(clip), rows, listing[number], info["fps"])
+            else:
+                clip = rows["file"].iloc[0]
+                if not is_whole(rows, listing[number]):
+                    raise UserError(f"{clip} lacks some of its rows")
+                times = frames / info["fps"]
+                read_frames = functools.partial(table_frames, root, camera, list(zip(rows["file"], rows["row"])))
+            actions = named_actions(rows, features, args.action_columns or (), info["names"])
+            recording = Recording(clip, name, times, frames, actions.values, action_names=actions.titles)
+            recordings.append(replace(recording, read_frames=read_frames, skip_if_broken=True))
+    return as_upright_rgb(recordings, args)
