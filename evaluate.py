@@ -5,6 +5,8 @@
 
 Each evaluation gets a file in evaluations/ of the run's folder; result.json stays as it is. What is not given is as in
 the run. Recordings have no simulator: for them this measures the open-loop error on the test split.
+
+This executes the script that is saved in the run's folder, so evaluate only runs that you trust.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from common.data import Dataset
 from common.device import describe, get_device
 from common.run import format_metrics, origin, without_nan
 from common.tasks import get_task
-from trained.control import dataset_meta, finished_budget, load_policy
+from trained.control import dataset_meta, finished_budget, history_of, load_policy
 
 
 @dataclass
@@ -92,6 +94,7 @@ def rollout_args(args: Args, run_args: dict[str, Any], test_set: Dataset) -> Sim
         eval_steps=args.steps or run_args["eval_steps"] or get_task(test_set.env).max_steps,
         eval_envs=args.envs or run_args["eval_envs"],
         clips_dir=clips_dir,
+        history=history_of(run_args),
     )
 
 
@@ -131,7 +134,7 @@ def main(args: Args) -> dict[str, Any]:
             if getattr(args, name) is not getattr(Args, name):
                 flag = f"--{name.replace('_', '-')}"
                 raise UserError(f"{flag}: {test_set.folder.parent} holds recordings, and has no simulator to roll out")
-        options = None
+        options = SimpleNamespace(history=history_of(run_args))
         settings = {"test_episodes": len(test_set.labelled_episodes)}
     else:
         options = rollout_args(args, run_args, test_set)

@@ -472,9 +472,9 @@ def shared_path(args: Args, train_set: Dataset) -> Path:
     """The file in which runs share keypoints. Its name changes with all that they depend on, the code included."""
     flags = {name: value for name, value in vars(args).items() if name.startswith("keypoints_") or name == "seed"}
     meta = {name: value for name, value in train_set.meta.items() if not name.endswith(" actions")}
-    digest = hashlib.sha256(repr([flags, meta, train_set.render, args.mask_source, code_of(Path(__file__))]).encode())
-    for name in ("frames", "masks"):
-        digest.update(train_set.read(name, train_set.some(100)[:, None]).numpy().tobytes())
+    code = [code_of(Path(file)) for file in (__file__, pose.__file__)]
+    content = [labels.checksums(train_set, shard) for shard in range(len(train_set.shards))]
+    digest = hashlib.sha256(repr([flags, meta, train_set.render, args.mask_source, code, content]).encode())
     return args.runs_dir / "keypoints" / args.env / f"{digest.hexdigest()[:16]}.pt"
 
 

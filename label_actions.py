@@ -37,6 +37,7 @@ from common.evaluation import outputs
 from common.robot import action_columns, labels, pose
 from common.robot.labels import FOLDS, choose_labelled, nmse, snap
 from importers.dataset.export import export
+from trained.control import dataset_meta
 from trained.loading import load_run
 
 # What cross-validation chooses from.
@@ -71,13 +72,14 @@ class Args:
     seed: int = 1
     """seed of the choice of labels"""
     latents: Path | None = None
-    """folder of a run that has finished stage 1: decode its latent actions instead of the pose code"""
+    """folder of a run that has finished stage 1: decode its latent actions instead of the pose code. This executes
+    the script that is saved in the folder, so take only runs that you trust"""
     mask_source: str | None = None
     """gt: the simulator's masks; sam or others: of make_masks.py; None: those of --latents, or gt"""
     export: Path | None = None
     """folder for a CSV file of each recording's actions, in the source's units"""
     distractors: bool = True
-    """read the distractor render; --no-distractors takes the clean one"""
+    """read the distractor render; --no-distractors takes the clean one, as does --latents of a run on that"""
     data_dir: Path = Path("data")
     """folder of the datasets"""
     device: str = "auto"
@@ -302,6 +304,10 @@ def main(args: Args) -> None:
         model.to(device, memory_format=torch.channels_last)  # type: ignore[call-overload]
         fields = script.FIELDS
         source = hashlib.sha256((args.latents / "lam.pt").read_bytes()).hexdigest()
+        is_rendered = dataset_meta(args.latents)["renders"] != ["video"]
+        if is_rendered and args.distractors and not run_args.distractors:
+            print(f"Reading the clean render, on which {args.latents} was trained")
+            args = replace(args, distractors=False)
     args = replace(args, mask_source=args.mask_source or (run_args.mask_source if args.latents else "gt"))
     train_set = open_split(args, "train", fields)
     test_set = open_split(args, "test", fields)
@@ -325,6 +331,11 @@ def main(args: Args) -> None:
         coder = latent_coder(latent_actions, train_set) if args.latents else pose_coder(train_set, device)
         write_json(path, label(args, train_set, test_set, coder, labelled))
     report(path)
+    if args.latents and (seen := getattr(run_args, "lam_labels", 0)):
+        print(
+            f"warning: {args.latents} saw up to {seen:,} true actions in stage 1. They come on top of these "
+            f"{len(labelled):,} labels, and may include those on which the errors above are cross-validated"
+        )
     print(f"Look at {labels.settings_path(train_set, args.name).with_suffix('.png')}")
     if args.export:
         export(args.export, [train_set, test_set], args.name)

@@ -3,18 +3,31 @@
 from __future__ import annotations
 
 import os
+from contextvars import ContextVar
 
 import torch
 
 from common.cli import UserError
 from common.system import cpu_name
 
+# False while a run is loaded into another program: the networks of saved scripts may call `get_device`.
+OWNS_PROCESS = ContextVar("owns_process", default=True)
+
 
 def get_device(name: str) -> torch.device:
-    """The device of --device, set up for speed. auto: the GPU if there is one; UserError if it does not work."""
-    torch.set_float32_matmul_precision("high")
-    torch.backends.cudnn.benchmark = True
-    torch.backends.cudnn.benchmark_limit = 0  # try all algorithms; the default stops after ten
+    """The device of --device, with the process set up for speed on it."""
+    device = choose_device(name)
+    if OWNS_PROCESS.get():
+        torch.set_float32_matmul_precision("high")
+        torch.backends.cudnn.benchmark = True
+        torch.backends.cudnn.benchmark_limit = 0  # try all algorithms; the default stops after ten
+        if device.type == "cuda" and device.index is not None:
+            torch.cuda.set_device(device)  # memory statistics and pinned memory use the current device
+    return device
+
+
+def choose_device(name: str) -> torch.device:
+    """The device of this name. auto: the GPU if there is one; UserError if it does not work."""
     if name == "auto":
         name = "cuda" if expects_gpu() else "cpu"
     try:
@@ -28,10 +41,8 @@ def get_device(name: str) -> torch.device:
             f"a GPU is expected, but torch {torch.__version__} cannot use one; install a torch build that fits the "
             "CUDA version in nvidia-smi, or add --device cpu"
         )
-    if device.index is not None:
-        if device.index >= torch.cuda.device_count():
-            raise UserError(f"--device {name}: the last visible GPU is cuda:{torch.cuda.device_count() - 1}")
-        torch.cuda.set_device(device)  # memory statistics and pinned memory use the current device
+    if device.index is not None and device.index >= torch.cuda.device_count():
+        raise UserError(f"--device {name}: the last visible GPU is cuda:{torch.cuda.device_count() - 1}")
     return device
 
 

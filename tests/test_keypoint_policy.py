@@ -7,6 +7,7 @@ import shutil
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import av
 import numpy as np
@@ -22,9 +23,9 @@ import keypoint_policy
 import label_actions
 from benchmarks import demo, ten_episodes
 from common.cli import UserError, read_json, write_arrays
-from common.data import Dataset
+from common.data import Dataset, open_arrays
 from common.evaluation import episode_seed
-from common.robot import labels
+from common.robot import labels, pose
 from common.run import Run, read_checkpoint, read_metrics
 from reports.paper import DMW
 from reports.runs import read_runs
@@ -180,13 +181,62 @@ def test_other_actions_share_the_keypoints(first):
     assert len({keypoint_policy.shared_path(args, dataset) for args in others}) == len(others)
 
 
+def test_keypoints_are_not_shared_after_an_edit_of_the_pose_code_or_of_one_mask(first, tmp_path, monkeypatch):
+    dataset = Dataset(first.data_dir, first.env, "train")
+    paths = {keypoint_policy.shared_path(first, dataset)}
+    (shard,) = dataset.shards
+    shard["video/mask"] = shard["video/mask"].copy()
+    shard["video/mask"][1] = 0
+    paths.add(keypoint_policy.shared_path(first, dataset))
+    (tmp_path / "pose.py").write_text(Path(pose.__file__).read_text().replace("GRID = 32", "GRID = 16"))
+    monkeypatch.setattr(pose, "__file__", str(tmp_path / "pose.py"))
+    paths.add(keypoint_policy.shared_path(first, dataset))
+    assert len(paths) == 3
+
+
+@pytest.fixture
+def cloned(first, tmp_path, monkeypatch):
+    """Runs the script up to the policy's training, on other actions and episodes. Returns what it would clone."""
+    args = replace(first, data_dir=shutil.copytree(first.data_dir, tmp_path / "data"), runs_dir=tmp_path / "runs")
+    path = args.data_dir / "reaching/train/00000.h5"
+    arrays = open_arrays(path)
+    starts = np.delete(arrays["episode_start"], [-3, -2])  # the last episode has 33 frames, the others 11
+    action = np.stack([np.linspace(-1, 1, 1100), np.where(np.arange(1100) % 11 < 4, -1, 1)], 1).astype(np.float32)
+    action[starts[1:] - 1] = np.nan
+    write_arrays(path, arrays | {"episode_start": starts, "action": action})
+    points = torch.from_numpy(np.random.default_rng(0).normal(size=(1100, 16))).float()
+    points[:, 0] = 0
+    monkeypatch.setattr(keypoint_policy, "train_keypoints", lambda *args, **options: points)
+    with mock.patch.object(keypoint_policy, "train", side_effect=KeyboardInterrupt) as train:
+        with pytest.raises(KeyboardInterrupt):
+            keypoint_policy.main(replace(args, actions="true"))
+    *_, load, t = train.call_args.args
+    batch = load(t)
+    return SimpleNamespace(t=t, action=batch["action"].numpy(), true=action[t], noise=batch["points"] - points[t])
+
+
+def test_the_policy_clones_switches_two_steps_late(cloned):
+    np.testing.assert_array_equal(cloned.action[:, 0], cloned.true[:, 0])
+    np.testing.assert_array_equal(cloned.action[:, 1], np.where(cloned.t % 11 < 6, -1, 1))
+
+
+def test_the_policy_gets_twice_the_jitter_of_each_keypoint_as_noise(cloned):
+    assert not cloned.noise[:, 0].any()
+    assert cloned.noise[:, 1:].std() == pytest.approx(2 * 1.5**0.5, rel=0.15)
+
+
+def test_the_policy_does_not_clone_detours(cloned):
+    assert cloned.t[cloned.t >= 1067].tolist() == [1067, 1068, 1069, 1070]
+
+
 def test_a_resumed_run_without_true_actions_ends_with_the_same_bits(first, tmp_path, monkeypatch):
     whole = replace(first, runs_dir=tmp_path / "whole", keypoints_updates=20, policy_updates=20, log_every=10)
     keypoint_policy.main(whole)
     args = replace(whole, data_dir=tmp_path / "data", runs_dir=tmp_path / "runs")
     shutil.copytree(first.data_dir, args.data_dir)
     (shard,) = Dataset(args.data_dir, args.env, "train").shards
-    write_arrays(args.data_dir / "reaching/train/00000.h5", shard | {"action": 0 * shard["action"]})
+    is_labelled = open_arrays(args.data_dir / "reaching/train/00000.actions-inferred.h5")["labelled"]
+    write_arrays(args.data_dir / "reaching/train/00000.h5", shard | {"action": is_labelled[:, None] * shard["action"]})
     save = Run.save
 
     def save_and_stop(run, stage, state):

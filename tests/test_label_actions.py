@@ -1,5 +1,6 @@
 """label_actions.py on a planted dataset, whose action is the position of the agent in the next frame."""
 
+import os
 import shutil
 from dataclasses import replace
 
@@ -8,11 +9,14 @@ import pandas as pd
 import pytest
 import tiny_runs
 import torch
+import tyro
 
+import evaluate
+import keypoint_policy
 import label_actions
 from baselines import masked_idm
 from benchmarks import idm_labels, many_labels
-from common.cli import UserError, read_json, write_arrays
+from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
 from common.masks import dilate
 from common.robot import labels, pose
@@ -96,6 +100,67 @@ def test_a_rerun_completes_the_actions_and_refuses_other_settings(args):
     assert np.array_equal(stored(args)[1], actions, equal_nan=True)
 
 
+def change(path, name, row):
+    arrays = open_arrays(path)
+    changed = arrays[name].copy()
+    changed[row] = changed[row + 1]
+    write_arrays(path, arrays | {name: changed})
+
+
+def assert_refused(args, what):
+    message = f"the {what} of .*train have changed since the actions four were inferred"
+    with pytest.raises(UserError, match=message):
+        label_actions.main(args)
+    policy = keypoint_policy.Args(args.env, actions=args.name, data_dir=args.data_dir, runs_dir=args.data_dir / "runs")
+    with pytest.raises(UserError, match=message):
+        keypoint_policy.main(replace(policy, keypoints_updates=1, policy_updates=1))
+
+
+@pytest.mark.parametrize(
+    ("array", "what"), [("video/mask", "masks"), ("video/observation", "frames"), ("action", "true actions")]
+)
+def test_actions_are_refused_once_one_row_of_their_input_has_changed(args, array, what):
+    label_actions.main(args)
+    before, _, labelled = stored(args)
+    change(before.folder / "00000.h5", array, labelled[0] + 7 * (what != "frames"))
+    assert_refused(args, what)
+    for path in args.data_dir.glob("planted/*/*.actions-four.h5"):
+        path.unlink()
+    label_actions.main(args)
+    assert stored(args)[0].meta["four actions"] != before.meta["four actions"]  # so no run resumes with them
+
+
+def without_checksums(args):
+    """Turns the actions into those of version 0.6."""
+    for path in args.data_dir.glob("planted/*/*.actions-four.h5"):
+        write_arrays(path, {name: array for name, array in open_arrays(path).items() if name != "checksums"})
+
+
+def test_older_actions_are_refused_once_their_named_masks_have_other_settings(args):
+    for path in list(args.data_dir.glob("planted/*/?????.h5")):
+        write_arrays(path.with_suffix(".mine.h5"), {"video/mask": open_arrays(path)["video/mask"]})
+    write_json(args.data_dir / "planted/mine.json", {"import": "masks"})
+    args = replace(args, mask_source="mine")
+    label_actions.main(args)
+    without_checksums(args)
+    assert stored(args)[0].meta["four actions"] == read_json(args.data_dir / "planted/actions-four.json")
+    write_json(args.data_dir / "planted/mine.json", {"import": "masks", "revision": 1})
+    assert_refused(args, "masks")
+    for path in args.data_dir.glob("planted/*/*.mine.h5"):  # deleting masks loses no actions
+        path.unlink()
+    assert len(stored(args)[2]) == 100
+
+
+def test_older_actions_warn_of_a_newer_shard(args, capsys):
+    label_actions.main(args)
+    without_checksums(args)
+    dataset = stored(args)[0]
+    assert "is newer" not in capsys.readouterr().out
+    os.utime(labels.files(dataset, args.name)[1], (0, 0))
+    stored(args)
+    assert "00001.h5 is newer than 00001.actions-four.h5" in capsys.readouterr().out
+
+
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
@@ -121,6 +186,31 @@ def test_latent_actions_of_a_run_are_decoded(args, tmp_path):
     assert quality(args)["test_nmse"] < 0.6
     with pytest.raises(UserError, match="latents_sha256 was"):
         label_actions.main(args)
+
+
+def test_latent_actions_are_read_from_the_runs_render_and_its_labels_are_named(args, tmp_path, capsys):
+    flags = "--env planted --stages lam --variant v --lam-updates 2 --no-distractors"
+    tiny_runs.run("laom_labels", tmp_path, *flags.split())
+    folder = tmp_path / "runs/laom_labels/planted/v/seed1"
+    label_actions.main(replace(args, name="recorded", latents=folder))
+    assert "saw up to 100 true actions in stage 1" in capsys.readouterr().out
+
+    for path in args.data_dir.glob("planted/*/?????.h5"):
+        arrays = open_arrays(path)
+        frames = arrays.pop("video/observation")
+        write_arrays(path, arrays | {"clean/observation": frames, "distractor/observation": 255 - frames})
+    for path, key in ((args.data_dir / "planted/meta.json", "renders"), (folder / "args.json", "data.renders")):
+        write_json(path, read_json(path) | {key: ["clean", "distractor"]})
+    label_actions.main(replace(args, name="clean", latents=folder, distractors=False))
+    label_actions.main(replace(args, latents=folder))
+    np.testing.assert_array_equal(stored(args)[1], stored(replace(args, name="clean"))[1])
+
+
+@pytest.mark.parametrize("script", [label_actions, evaluate])
+def test_the_help_says_that_a_runs_script_is_executed(script, capsys):
+    with pytest.raises(SystemExit):
+        tyro.cli(script.Args, args=["--help"], description=script.__doc__)
+    assert "executes" in capsys.readouterr().out
 
 
 def test_actions_of_a_supervised_idm_are_stored(args, tmp_path):

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 import torch
 from torch import Tensor
 
 from common.cli import UserError, read_json
-from common.device import get_device
+from common.device import choose_device
 from common.robot import action_columns
 from common.robot.sources import dataset_frame
 from trained.global_state import keep_global_state
@@ -24,14 +24,26 @@ class Controller:
     """The policy of a run of any method, baseline or keypoint_policy.py. Call it once for each frame of an episode.
 
     num_labels: the label budget whose policy is used; None: the largest finished one.
+    channels: the order of the colors in the frames that it gets, whichever the recordings had. OpenCV's is bgr.
     """
 
     @keep_global_state()
-    def __init__(self, folder: str | Path, device: str = "auto", *, num_labels: int | None = None) -> None:
+    def __init__(
+        self,
+        folder: str | Path,
+        device: str = "auto",
+        *,
+        num_labels: int | None = None,
+        channels: Literal["rgb", "bgr"] = "rgb",
+    ) -> None:
+        if channels not in ("rgb", "bgr"):
+            raise UserError(f"channels={channels!r}: take 'rgb' or 'bgr'")
+        self.channels = channels
         folder = Path(folder)
         self.meta = dataset_meta(folder)
-        self.device = get_device(device)
+        self.device = choose_device(device)
         self._act = load_policy(folder, self.meta, self.device, num_labels)
+        self.history = history_of(read_json(folder / "result.json")["args"])
         self._columns = action_columns.from_meta(self.meta)
         self.columns = [column.name for column in self._columns]
         self._frames: list[np.ndarray] = []
@@ -42,9 +54,9 @@ class Controller:
 
     @torch.no_grad()
     def __call__(self, frame: np.ndarray) -> np.ndarray:
-        """A frame, uint8 RGB (H, W, 3) of any size, to a value for each of `columns`; objects if some are words."""
-        frame = dataset_frame(frame, self.meta).copy()  # a camera may reuse its buffer
-        self._frames = [*self._frames[1:], frame] if self._frames else [frame] * len(STACK)
+        """A frame, uint8 (H, W, 3) of any size, to a value for each of `columns`; objects if some are words."""
+        frame = dataset_frame(frame, self.meta | {"channels": self.channels}).copy()  # a camera may reuse its buffer
+        self._frames = [*self._frames[1:], frame] if self._frames else [frame] * self.history
         stored = self._act(torch.from_numpy(np.stack(self._frames)[None]).to(self.device))
         values = action_columns.decode(self._columns, stored.clamp(-1, 1).cpu().numpy()).values()
         has_words = any(value.dtype.kind not in "iuf" for value in values)
@@ -55,6 +67,11 @@ def dataset_meta(folder: Path) -> dict[str, Any]:
     """The meta.json of a run's dataset, as it was when the run began."""
     settings = read_json(folder / "args.json")
     return {name.removeprefix("data."): value for name, value in settings.items() if name.startswith("data.")}
+
+
+def history_of(run_args: dict[str, Any]) -> int:
+    """How many of the most recent frames a run's policy is handed."""
+    return run_args.get("history", len(STACK))
 
 
 def finished_budget(folder: Path, num_labels: int | None) -> int:
@@ -72,7 +89,7 @@ def finished_budget(folder: Path, num_labels: int | None) -> int:
 def load_policy(
     folder: Path, meta: dict[str, Any], device: torch.device, num_labels: int | None
 ) -> Callable[[Tensor], Tensor]:
-    """A function from frame stacks, uint8 (B, 3, H, W, 3), to actions on the dataset's scale."""
+    """A function from frame stacks, uint8 (B, history, H, W, 3), to actions on the dataset's scale."""
     count = finished_budget(folder, num_labels)
     result = read_json(folder / "result.json")
     script, args = load_script(folder, result, str(device))

@@ -11,13 +11,13 @@ from torch import Tensor, nn
 
 from common.cli import UserError, read_json
 from common.data import stored_name
-from common.device import get_device
+from common.device import choose_device
 from segmentation.student import Student, load_student
 from trained.global_state import keep_global_state
 from trained.loading import load_policy_and_decoder, load_run
 
 BATCH_SIZE = 128
-STACK = np.arange(-2, 1)  # the frames that a network sees at time t, relative to t
+STACK = np.arange(-2, 1)  # the frames that a latent action model sees at time t, relative to t
 
 
 class TrainedRun:
@@ -37,9 +37,10 @@ class TrainedRun:
         segmenter: str | Path | None = None,
     ) -> None:
         self.folder = Path(folder)
-        self.device = get_device(device)
+        self.device = choose_device(device)
         self.script, self.args, model, self.image_size = load_run(self.folder, device)
         self.model = model.to(self.device)
+        self.history: int = getattr(self.args, "history", len(STACK))  # frames that the policy sees
         self._settings = read_json(self.folder / "args.json")
         self._num_labels = num_labels
         self._segmenter_path = segmenter
@@ -67,19 +68,19 @@ class TrainedRun:
         return torch.cat(latents).numpy()
 
     def actions(self, frames: np.ndarray) -> np.ndarray:
-        """The policy's action at each frame, from that frame and the two before it: float32 (T, A) in [-1, 1]."""
+        """The policy's action at each frame, from the `history` frames up to it: float32 (T, A) in [-1, 1]."""
         frames = self._checked(frames)
-        index = np.arange(len(frames))[:, None] + STACK
+        index = np.arange(len(frames))[:, None] + np.arange(1 - self.history, 1)
         batches = (index[start : start + BATCH_SIZE] for start in range(0, len(index), BATCH_SIZE))
         return torch.cat([self.act(self._windows(frames, batch)).cpu() for batch in batches]).numpy()
 
     @torch.no_grad()
     def act(self, stacks: Tensor) -> Tensor:
-        """Actions (B, A) for a batch of environments, from their last three frames: uint8 (B, 3, H, W, 3)."""
+        """Actions (B, A) for a batch of environments, from their last frames: uint8 (B, history, H, W, 3)."""
         stacks = torch.as_tensor(stacks, device=self.device)
         size = self.image_size
-        if stacks.dtype != torch.uint8 or stacks.shape[1:] != (3, size, size, 3):
-            expected = f"uint8 frame stacks of shape (B, 3, {size}, {size}, 3)"
+        if stacks.dtype != torch.uint8 or stacks.shape[1:] != (self.history, size, size, 3):
+            expected = f"uint8 frame stacks of shape (B, {self.history}, {size}, {size}, 3)"
             raise UserError(f"{self.folder} takes {expected}, not {stacks.dtype} {tuple(stacks.shape)}")
         policy, decoder = self._policy_and_decoder
         return decoder(self.script.predict_latents(policy, stacks)).clamp(-1, 1)

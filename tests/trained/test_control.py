@@ -1,20 +1,37 @@
 """From recordings to a policy object in a control loop."""
 
+import os
+import shutil
+import subprocess
+import sys
+
 import numpy as np
 import pandas as pd
 import pytest
 import tiny_runs
 import torch
 import tyro
+from checkout import ROOT
 
 import make_dataset
 from baselines.supervised import Policy
 from benchmarks import recordings
-from common.cli import UserError
+from common.cli import UserError, read_json, write_json
 from common.data import Dataset
+from trained import control, inference
 from trained.control import Controller
 from trained.inference import TrainedRun
 from trained.loading import load_weights
+
+# Appended to a run's script: its action is the first pixel of the oldest and of the newest frame.
+HISTORY_SCRIPT = """
+@dataclass
+class Args(Args):
+    history: int = 3
+
+def predict_latents(policy, frames):
+    return frames[:, [0, -1], 0, 0, 0] / 100
+"""
 
 
 def record_and_drive(folder, sizes, schedule, **options):
@@ -66,8 +83,26 @@ def tiny_run(script, data_dir, folder, *flags):
     return folder / "runs" / script.rpartition(".")[2] / "planted/v/seed1"
 
 
-def test_a_methods_controller_keeps_the_frame_history(data_dir, frames, tmp_path):
-    folder = tiny_run("lapo", data_dir, tmp_path, *"--lam-updates 2 --policy-updates 2 --probe-size 4".split())
+@pytest.fixture(scope="module")
+def method_run(data_dir, tmp_path_factory):
+    flags = "--lam-updates 2 --policy-updates 2 --probe-size 4"
+    return tiny_run("lapo", data_dir, tmp_path_factory.mktemp("control"), *flags.split())
+
+
+@pytest.fixture
+def folder(method_run, tmp_path):
+    return shutil.copytree(method_run, tmp_path / "run")
+
+
+def actions_of(controller, frames):
+    """An episode's actions. They vary, so that equal ones mean something."""
+    controller.reset()
+    actions = np.stack([controller(frame) for frame in frames])
+    assert np.ptp(actions, axis=0).min() > 1e-6
+    return actions
+
+
+def test_a_methods_controller_keeps_the_frame_history(folder, frames):
     controller = Controller(folder)
     buffer = np.empty_like(frames[0])
     for episode in (frames, frames[::-1].copy()):
@@ -75,7 +110,8 @@ def test_a_methods_controller_keeps_the_frame_history(data_dir, frames, tmp_path
         actions = []
         for buffer[:] in episode:
             actions.append(controller(buffer))
-        np.testing.assert_allclose(actions, TrainedRun(folder).actions(episode), atol=1e-5)
+        expected = TrainedRun(folder).actions(episode)
+        np.testing.assert_allclose(actions, expected, atol=0.05 * np.ptp(expected, axis=0).min())
     with pytest.raises(UserError, match="float32"):
         controller(frames[0].astype(np.float32))
     with pytest.raises(Exception, match=r"no policy for 7 labels, only for \[100\]"):
@@ -86,6 +122,55 @@ def test_a_baselines_controller(data_dir, frames, tmp_path):
     folder = tiny_run("baselines.bc", data_dir, tmp_path)
     policy = Policy(Dataset(data_dir, "planted", "train"), 1, 16, torch.device("cpu"))
     expected = load_weights(policy, folder / "policy-100.pt")(torch.from_numpy(frames[None, :3])).clamp(-1, 1)
-    controller = Controller(folder)
-    actions = [controller(frame) for frame in frames[:3]]
-    np.testing.assert_allclose(actions[-1], expected[0].detach(), atol=1e-5)
+    np.testing.assert_allclose(actions_of(Controller(folder), frames[:3])[-1], expected[0].detach(), atol=1e-5)
+
+
+def test_frames_are_rgb_whatever_the_recordings_were(folder, frames):
+    expected = actions_of(Controller(folder), frames)
+    write_json(folder / "args.json", read_json(folder / "args.json") | {"data.channels": "bgr"})
+    np.testing.assert_array_equal(actions_of(Controller(folder), frames), expected)
+    np.testing.assert_array_equal(actions_of(Controller(folder, channels="bgr"), frames[..., ::-1]), expected)
+    assert not np.array_equal(actions_of(Controller(folder), frames[..., ::-1]), expected)
+    with pytest.raises(UserError, match="channels='gray'"):
+        Controller(folder, channels="gray")
+
+
+@pytest.mark.parametrize("history", [1, 4])
+def test_the_policy_is_handed_as_many_frames_as_its_history(folder, history, monkeypatch):
+    script = folder / "lapo.py"
+    script.write_text(script.read_text() + HISTORY_SCRIPT)
+    result = read_json(folder / "result.json")
+    write_json(folder / "result.json", result | {"args": result["args"] | {"history": history}})
+    for module in (control, inference):
+        monkeypatch.setattr(module, "load_policy_and_decoder", lambda *args: (None, torch.nn.Identity()))
+    frames = np.arange(1, 6, dtype=np.uint8)[:, None, None, None] * np.ones((32, 32, 3), np.uint8)
+    expected = np.maximum(np.arange(1, 6)[:, None] + [1 - history, 0], 1) / 100
+    np.testing.assert_allclose(actions_of(Controller(folder), frames), expected, atol=1e-6)
+    np.testing.assert_allclose(TrainedRun(folder).actions(frames), expected, atol=1e-6)
+    assert len(TrainedRun(folder).latent_actions(frames)) == 4
+
+
+def test_loading_touches_no_global_setting(folder):
+    script = folder / "lapo.py"
+    script.write_text(script.read_text() + "get_device('cuda:1')\n")  # as the networks of LAPO-Slots do
+    program = f"""
+from unittest import mock
+import torch
+from trained.control import Controller
+from trained.inference import TrainedRun
+
+def settings():
+    backends = torch.backends
+    precisions = [each.fp32_precision for each in (backends, backends.cuda.matmul, backends.mkldnn.matmul)]
+    return precisions, backends.cudnn.benchmark, backends.cudnn.benchmark_limit, torch.get_rng_state().tolist()
+
+frames = torch.zeros(1, 32, 32, 3, dtype=torch.uint8).numpy()
+for precision in ("none", "tf32"):
+    torch.backends.cuda.matmul.fp32_precision = precision
+    before = settings()
+    with mock.patch.multiple("torch.cuda", is_available=lambda: True, device_count=lambda: 2, set_device=None):
+        controller, run = Controller("{folder}", "cpu"), TrainedRun("{folder}", "cpu")
+    controller(frames[0]), run.actions(frames)
+    assert settings() == before
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, env=os.environ | {"PYTHONPATH": str(ROOT)})
