@@ -4,15 +4,18 @@ import importlib.util
 import itertools
 import re
 import shlex
+import subprocess
+import tomllib
 from pathlib import Path
 
 import pytest
 import tyro
 
 from common.cli import env_and_quick
+from common.run import difference
 
 ROOT = Path(__file__).parents[1]
-PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", *(ROOT / "docs").glob("*.md")]
+PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "benchmarks/README.md", *(ROOT / "docs").glob("*.md")]
 # A copy of masklam.py is named mine.py there.
 COMMANDS = {
     line.replace("mine.py", "masklam.py")
@@ -73,6 +76,39 @@ def test_every_page_figure_and_record_is_referenced():
     text = "".join(page.read_text() for page in PAGES)
     files = [*(ROOT / "docs").rglob("[!.]*.*"), *(ROOT / "benchmarks/results").glob("*.json")]
     assert not [file.name for file in files if file.name not in text]
+
+
+def test_the_readme_compares_runs_that_its_earlier_commands_wrote():
+    written, compared = set(), []
+    for line in re.findall(r"^python (\w+\.py .*)", (ROOT / "README.md").read_text(), re.MULTILINE):
+        script, *words = shlex.split(line, comments=True)
+        name = script.removesuffix(".py")
+        if name in ("masklam", "mine", "lapo"):
+            module = importlib.import_module("masklam" if name == "mine" else name)
+            default = module.defaults(*env_and_quick(words, module.Args.env))
+            args = tyro.cli(module.Args, args=words, default=default)
+            written.add(f"runs/{name}/{args.env}/{args.variant or difference(args, default)}/seed{args.seed}")
+        elif "--compare" in words:
+            compared = subprocess.check_output(["bash", "-c", f"echo {' '.join(words[1:])}"], text=True).split()
+            assert set(compared) <= written
+    assert compared
+
+
+def test_every_benchmark_is_in_the_index():
+    index = (ROOT / "benchmarks/README.md").read_text()
+    assert not [path.name for path in ROOT.glob("benchmarks/[!_]*.py") if f"`{path.stem}`" not in index]
+
+
+def test_the_pages_that_the_code_names_exist():
+    packages = [path.parent for path in ROOT.glob("*/__init__.py")]
+    for path in itertools.chain(ROOT.glob("*.py"), *(package.rglob("*.py") for package in packages)):
+        assert all((ROOT / page).exists() for page in re.findall(r"\bdocs/\w+\.md", path.read_text())), path
+
+
+def test_the_version_is_the_same_everywhere():
+    version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    assert f"\nversion: {version}\n" in (ROOT / "CITATION.cff").read_text()
+    assert re.findall(r"^## (.+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0] == version
 
 
 def anchors(page: Path) -> set[str]:
