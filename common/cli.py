@@ -117,7 +117,7 @@ def in_processes(work: Callable[..., Any], jobs: list[tuple[Any, ...]], workers:
     os.environ["OMP_NUM_THREADS"] = "1"
     with ProcessPoolExecutor(workers, multiprocessing.get_context("spawn"), initializer=end_with_parent) as pool:
         results = pool.map(work, *zip(*jobs)) if jobs else ()  # its end cancels what is queued, also after an error
-        for _ in tqdm(results, name, len(jobs), unit="file"):
+        for _ in tqdm(results, name, len(jobs), unit="file", disable=None):
             pass
 
 

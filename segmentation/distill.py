@@ -47,7 +47,7 @@ def fit(student: Student, frames: Tensor, masks: Tensor, updates: int, name: str
     device = student.head.weight.device
     optimizer = torch.optim.AdamW(student.parameters(), fused=True)
     student.train()
-    for step in trange(updates, desc=name, unit="update", mininterval=1):
+    for step in trange(updates, desc=name, unit="update", mininterval=1, disable=None):
         warm_up = min(1, 20 * (step + 1) / updates)
         optimizer.param_groups[0]["lr"] = LEARNING_RATE * warm_up * (1 + math.cos(math.pi * step / updates)) / 2
         rows = torch.randint(len(frames), (BATCH_SIZE,))

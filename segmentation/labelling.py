@@ -51,7 +51,7 @@ def write_masks(
     """
     missing = [(dataset, number, path) for dataset, number, path in files if not path.exists()]
     random.shuffle(missing)  # so that processes which share the work seldom make the same file
-    for dataset, number, path in tqdm(missing, "masks", unit="file"):
+    for dataset, number, path in tqdm(missing, "masks", unit="file", disable=None):
         if path.exists():  # another process has made it meanwhile
             continue
         arrays = {f"{render}/mask": make(dataset, number, render) for render in renders}
@@ -69,7 +69,7 @@ class TrackingProgress:
 
     def __init__(self, frames: int) -> None:
         self.frames = frames
-        self.bar = tqdm(desc="SAM tracks", total=frames, unit="frame")
+        self.bar = tqdm(desc="SAM tracks", total=frames, unit="frame", disable=None)
         self.start = self.last = time.monotonic()
         self.steps = 0
         self.announced = False

@@ -156,7 +156,7 @@ def follow(
 
     size = episodes[0].shape[1]
     masks = [np.empty((len(frames), size**2 // 8), np.uint8) for frames in episodes]
-    with tqdm(total=sum(map(len, episodes)), unit="frame", leave=False, disable=advance is not None) as progress:
+    with tqdm(total=sum(map(len, episodes)), unit="frame", leave=False, disable=bool(advance) or None) as progress:
         for group in groups:
             longest = len(episodes[group[-1]])
             tracker = start(group, longest)

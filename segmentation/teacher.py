@@ -121,7 +121,7 @@ class Teacher:
         if missing := [episode for episode in clips if not paths[episode].exists()]:
             _ = self.predictor  # before the bar, so that an error stands alone
             total = sum(len(clips[episode]) for episode in missing)
-            with tqdm(desc=f"SAM labels {dataset.render}", total=total, unit="frame") as progress:
+            with tqdm(desc=f"SAM labels {dataset.render}", total=total, unit="frame", disable=None) as progress:
                 for episode in missing:
                     masks = self.segment(clips[episode], prompt_of(boxes, episode), progress.update)
                     write_arrays(paths[episode], {"mask": masks})

@@ -102,7 +102,7 @@ def import_masks(
 
     readers = {
         path: {render: open_shard(folder, dataset, number, render, labels) for render in renders}
-        for path, (dataset, number) in tqdm(shards.items(), "looking at masks", unit="file")
+        for path, (dataset, number) in tqdm(shards.items(), "looking at masks", unit="file", disable=None)
     }
     report(folder, [reader for by_render in readers.values() for shard in by_render.values() for reader in shard])
 
@@ -125,5 +125,5 @@ def import_masks(
     write_json(record, settings)
     for path in stale:  # all of them first: after a kill, old and new masks must not form a complete set
         path.unlink()
-    for path in tqdm([path for path in shards if not path.exists()], f"masks {name}", unit="file"):
+    for path in tqdm([path for path in shards if not path.exists()], f"masks {name}", unit="file", disable=None):
         write_arrays(path, read(path))
