@@ -27,7 +27,7 @@ from common.cli import UserError, keep_settings, start_script
 from common.robot.action_columns import Column
 from common.tasks import TASKS
 from compat import legacy
-from importers.dataset import adding, resume, write_dataset
+from importers.dataset import adding, identity, resume, write_dataset
 from importers.readers.arrays import Arrays, Hdf5, read_arrays
 from importers.readers.authors import (
     Authors,
@@ -40,7 +40,7 @@ from importers.readers.videos import Videos, read_videos
 from importers.recordings import SPLITS, Settings
 
 SHARD_BYTES = 250e6
-NOT_KEPT = ("data_dir", "workers", "strength", "add")  # flags that meta.json leaves out
+NOT_KEPT = ("data_dir", "workers", "strength", "add", "inherited")  # flags that meta.json leaves out
 Source = Videos | Lerobot | Arrays | Hdf5 | Authors | legacy.Legacy
 
 
@@ -49,11 +49,11 @@ def make(
     folder: Path,
     settings: dict[str, Any],
     fixed: list[Column] | None = None,
-    held: Collection[str] = (),
+    held: identity.Held | Collection[str] = (),
 ) -> None:
     """Imports recordings: plans all shards, and writes those that are missing.
 
-    fixed, held: the action columns of the dataset that they will be added to, and the recordings that it has already.
+    fixed, held: the action columns of the dataset that they will be added to, and its recordings or their names.
     """
     if isinstance(args, Videos):
         recordings = read_videos(args)
@@ -64,11 +64,13 @@ def make(
     if not recordings:
         chosen = f" in --episodes {args.episodes}" if args.episodes else ""
         raise UserError(f"{args.folder} has no readable episode{chosen}")
-    if known := sum(recording.name in held for recording in recordings):
-        if known == len(recordings):
-            raise UserError(f"{args.data_dir / args.name} already holds these recordings of {args.folder}")
-        print(f"left out: {known:,} recordings that {args.data_dir / args.name} already holds")
-    recordings = [recording for recording in recordings if recording.name not in held]
+    if isinstance(held, identity.Held):
+        recordings = identity.without_held(recordings, held, args)
+    else:
+        recordings = [recording for recording in recordings if recording.name not in held]
+    if not recordings:
+        raise UserError(f"{args.data_dir / args.name} already holds these recordings of {args.folder}")
+    recordings = identity.without_copies(recordings, args)
     write_dataset(recordings, args, folder, {"folder": args.folder} | settings, SHARD_BYTES, fixed)
 
 
@@ -112,7 +114,7 @@ def main(args: Source) -> None:
         args.check()
         settings |= resume.describe_sources(settings, args.data_dir)
         if args.add:
-            adding.add(folder, settings, partial(make, args))
+            adding.add(folder, settings, partial(make, args), args.inherited)
         elif resume.must_restart(folder, meta, settings) or not resume.is_complete(folder, meta):
             make(args, folder, settings)
     summarise(args, folder)

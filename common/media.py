@@ -10,6 +10,7 @@ import functools
 import heapq
 import math
 import re
+import zlib
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
@@ -185,15 +186,21 @@ def frame_times(clip: Path) -> np.ndarray:
     """When each frame is shown, float64 (N,) in seconds, without decoding a video; in folders the images' numbers."""
     if clip.is_dir() or clip.suffix.lower() == ".gif":
         return np.array([seconds for seconds, _ in decode(clip)])
-    with open_video(clip) as (container, stream):
+    return frame_checksums(clip)[0]
+
+
+def frame_checksums(video: Path) -> tuple[np.ndarray, np.ndarray]:
+    """The `frame_times` of a video, and a checksum of each frame as it is stored, uint32 (N,)."""
+    with open_video(video) as (container, stream):
         packets = (packet for packet in container.demux(stream) if packet.size and not packet.is_discard)
-        stamps = [packet.pts for packet in packets]
-        if None in stamps:
-            raise ValueError("its frames have no timestamps; convert it to mp4")
-        times = sorted(float(stamp * stream.time_base) for stamp in stamps)
-        if not times:
+        stamps = [(packet.pts, zlib.crc32(packet)) for packet in packets]
+        if not stamps:
             raise ValueError("it has no frames")
-        return np.array(times)
+        if any(stamp is None for stamp, _ in stamps):
+            raise ValueError("its frames have no timestamps; convert it to mp4")
+        stamps.sort()
+        times = np.array([float(stamp * stream.time_base) for stamp, _ in stamps])
+        return times, np.array([checksum for _, checksum in stamps], np.uint32)
 
 
 def decode(clip: Path, start: float = 0) -> Iterator[tuple[float, Callable[[], np.ndarray]]]:

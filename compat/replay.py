@@ -13,12 +13,13 @@ import numpy as np
 
 from common.cli import UserError
 from common.robot.sources import UNKNOWN_FRAME
+from importers.dataset.resume import source_kind
 from importers.readers.arrays import Arrays, read_arrays
 from importers.readers.lerobot import Lerobot, read_lerobot
 from importers.readers.videos import Videos, read_videos
 from importers.recordings import Recording, cut
 
-IRRELEVANT = {"folder", "action", "actions", "action_columns", "masks", "mask_labels", "pixel_range"}
+IRRELEVANT = {"folder", "action", "actions", "action_columns", "action_shift", "masks", "mask_labels", "pixel_range"}
 
 
 def read_again(folder: Path, meta: dict[str, Any]) -> list[Recording]:
@@ -29,10 +30,10 @@ def read_again(folder: Path, meta: dict[str, Any]) -> list[Recording]:
         return kept | {"data_dir": folder.parent, "name": folder.name}
 
     args: Videos | Lerobot | Arrays
-    if "action_shift" in meta:
+    if source_kind(meta) == "arrays":
         args = Arrays(folder=Path(meta["folder"]), action="none", **flags(Arrays))
         recordings = read_arrays(args)
-    elif "action" in meta:
+    elif source_kind(meta) == "lerobot":
         args = Lerobot(folder=meta["folder"], action="none", **flags(Lerobot))
         recordings = read_lerobot(args)
     else:

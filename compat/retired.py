@@ -11,9 +11,10 @@ import pandas as pd
 
 from common.data import Dataset
 from importers.actions import action_kinds, load_actions
+from importers.dataset.adding import START, Meta, Rows, rows_between
 from importers.masks.mask_import import open_shard, packed
+from importers.readers.companions import companion
 from importers.readers.lerobot import named_actions
-from importers.readers.videos import companion
 from importers.recordings import Recording
 from make_masks import Args, find_prompts
 
@@ -64,3 +65,21 @@ def find_boxes(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> 
     """The first box of each episode's prompt, by split: float64 (episodes, 4)."""
     prompts = find_prompts(args, datasets, renders)
     return {split: np.stack([boxes[0] for boxes in prompts[split]]) for split in prompts}
+
+
+def is_same_source(entry: Meta, settings: Meta) -> bool:
+    """Whether two imports read the same folder, which may have grown, or copies of the same files."""
+    is_copy = settings["files"] > 0 and entry.get("folder_fingerprint") == settings["folder_fingerprint"]
+    return is_copy or Path(entry.get("folder", "")).resolve() == Path(settings["folder"]).resolve()
+
+
+def held_recordings(meta: Meta, listing: Rows, end: dict[str, int], settings: Meta) -> set[str]:
+    """The recordings of this source that the episodes before `end` come from."""
+    imports: list[Meta] = [meta | {"first_episodes": START, "prefix": ""}, *meta.get("added", [])]
+    ends = [*(entry["first_episodes"] for entry in imports[1:]), end]
+    return {
+        row["recording"].removeprefix(entry["prefix"])
+        for entry, own_end in zip(imports, ends)
+        if is_same_source(entry, settings)
+        for row in rows_between(rows_between(listing, START, end), entry["first_episodes"], own_end)
+    }

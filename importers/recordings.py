@@ -4,23 +4,30 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from statistics import mode
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import numpy as np
+import tyro
 
 from common import media
 from common.cli import UserError
 from common.robot.action_columns import Column, encode, to_meta
 from common.system import cpu_count
-from importers.actions import CHOOSE, action_kinds, is_damaged
+from importers.actions import action_kinds, is_damaged
+from importers.actions.choice import CHOOSE
+from importers.actions.clock import Log
+from importers.actions.merging import merge_actions, merge_in_time
 from importers.masks import Masks
 
 SPLITS = ("train", "test")
 MAX_SIZE = 4096
+Shift = Literal[-9, -8, -7, -6, -5, -4, -3, -2, -1, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -37,6 +44,20 @@ class Settings:
     """frames per second to take; of a folder of images, those that it has. None: every frame as it is stored"""
     stride: int | None = None
     """keep every n-th frame; an alternative to --fps"""
+    actions: Path | None = None
+    """folder of actions, named as the recordings: for clip.mp4 clip.npy, .csv, .tsv or .txt, with a row for each frame
+    or a column of times; or the --export of label_actions.py. A recording without a file is action-free. They replace
+    the actions of a LeRobot dataset or of arrays"""
+    action_header: Literal["yes", "no"] | None = None
+    """whether a first row of numbers in --actions, such as 0,1,2, is a header; None: inferred"""
+    time_column: str | None = None
+    """name or number of the column by which the rows of --actions are matched to frames, perhaps with its unit (s, ms,
+    us, ns), as in stamp:ms; none matches them by position. None: inferred"""
+    log_start: float | None = None
+    """seconds from the first frame to the first row of --actions, negative if the log began earlier; None: inferred"""
+    action_shift: Annotated[Shift | None, tyro.conf.arg(metavar="ROWS")] = None
+    """row t + shift of the actions leads from frame t to t+1: 1 if row t is the pose in frame t, as in a log of joint
+    states. From -9 to 9; None: that of the arrays' layout, or 0"""
     reduce: Literal["last", "sum", "mean"] = "last"
     """what becomes of continuous actions between two frames that are taken: last suits targets such as joint positions,
     sum displacements, mean velocities"""
@@ -44,7 +65,7 @@ class Settings:
     """names, or numbers from 0, of the columns that are actions; None: all but counters, times, flags and empty ones"""
     action_kinds: tuple[str, ...] | None = None
     """overrules the printed table of action columns, as in gripper=switch 'd*=continuous,sum,-5:5': a column's name or
-    number, then its kind (continuous, angle, switch, category, still), merging (last, sum, mean) or range"""
+    number, then its kind (continuous, angle, switch, category, still), merging (last, sum, mean, nonzero) or range"""
     flip: Literal["none", "vertical", "horizontal", "both"] | None = None
     """how to mirror the stored frames; vertical turns OpenGL's upright. None: as the source's layout needs, or none"""
     channels: Literal["rgb", "bgr"] | None = None
@@ -56,13 +77,18 @@ class Settings:
     episodes: str | None = None
     """range of recordings to import, such as 0:50 for the first fifty; None: all"""
     add: bool = False
-    """adds the recordings to the finished dataset --name, with its size, fit, frame rate and action columns"""
+    """adds the recordings to the finished dataset --name, and reads them as it was: with its size, fit, frame rate,
+    flip, channels, range of depths and action columns"""
+    copies: Literal["skip", "keep"] | None = None
+    """what becomes of a recording whose frames are those of another, or of one in the dataset; None: skip"""
     test: float | None = None
     """fraction of the episodes, the last ones, to hold out; None: the source's own split, or else a tenth"""
     data_dir: Path = Path("data")
     """folder of the data sets"""
     workers: int = cpu_count()
     """processes; they have no influence on what is written"""
+    inherited: tyro.conf.Suppress[Mapping[str, Any]] = field(default_factory=dict, compare=False)
+    """no flag: what --add has taken from the dataset"""
 
     def check(self) -> None:
         if self.size % 8 or not 0 < self.size <= MAX_SIZE:
@@ -78,6 +104,10 @@ class Settings:
             raise UserError("--fps and --stride both select frames; give only one of them")
         if self.pixel_range and not -np.inf < self.pixel_range[0] < self.pixel_range[1] < np.inf:
             raise UserError("--pixel-range takes a lower and a higher number")
+        if self.log_start is not None and (self.time_column == "none" or not np.isfinite(self.log_start)):
+            raise UserError("--log-start is a number of seconds, and needs a time column")
+        if not self.actions and (self.time_column or self.log_start is not None):
+            raise UserError("--time-column and --log-start need --actions")
         self.episode_range()
 
     def episode_range(self) -> range:
@@ -106,12 +136,20 @@ class Recording:
     flip: str = "none"  # what `read_frames` does to the stored frames
     origin: float = 0.0  # of an episode: the time of its recording's first frame
     action_frames: np.ndarray | None = None  # if its table has rows only for these frames; `action` repeats them
+    log: Log | None = None  # if `action` holds the rows of a log instead: when each applies
+    logged: np.ndarray | None = None  # bool (T-1,): the transitions that have an action, unless all do
+    has_clock: bool = True  # False if `times` count a second for each frame
+    fingerprint: str = ""  # of its frames; empty if they cannot be read
+    depth_range: tuple[float, float] | None = None  # of depth maps: the values that become black and white
+    task: str = ""
 
     @property
     def is_labelled(self) -> bool:
         return bool(self.action.shape[1])
 
     def __post_init__(self) -> None:
+        if self.log:
+            return
         if len(self.times) - len(self.action) not in (0, 1):
             raise UserError(f"{self.clip} has {len(self.times)} frames, but {len(self.action)} rows of actions")
         for column in np.flatnonzero(is_damaged(self.action[: len(self.times) - 1]).any(axis=0)):
@@ -203,24 +241,6 @@ def frames_at_rate(recording: Recording, fps: float) -> np.ndarray:
     return np.unique(np.searchsorted(times, beats + media.SAME_TIME, "right") - 1)
 
 
-def merge_actions(action: np.ndarray, kept: np.ndarray, merges: list[str]) -> np.ndarray:
-    """One row for each step between the kept frames; `merges` says for each column how."""
-    merged = action[kept[1:] - 1]
-    for merge in {*merges} - {"last"}:
-        chosen = np.array(merges) == merge
-        rows = action[: kept[-1], chosen]
-        if merge == "nonzero":
-            latest = np.maximum.reduceat(np.where(rows != 0, np.arange(len(rows))[:, None], 0), kept[:-1])
-            part = np.take_along_axis(rows, np.maximum(latest, kept[:-1, None]), axis=0)
-        else:
-            part = np.add.reduceat(rows, kept[:-1])
-        if merge == "mean":
-            part = part / np.diff(kept)[:, None]
-        merged = merged.astype(np.result_type(merged, part))
-        merged[:, chosen] = part
-    return merged
-
-
 def check_action_frames(recording: Recording, kept: np.ndarray, episode: np.ndarray) -> None:
     """A table that skips frames must have a row for each transition, and none within one."""
     rows = np.asarray(recording.action_frames)
@@ -242,20 +262,39 @@ def cut(recording: Recording, args: Settings) -> list[Recording]:
         return []
     merges = [column.merge for column in recording.columns or ()] or [str(args.reduce)] * action.shape[1]
     number = ((times[kept] - times[0]) / (args.clip_seconds or np.inf) + 1e-6).astype(int)
+    if recording.logged is not None:  # an episode ends where its actions do
+        number += np.append(0, np.cumsum(~recording.logged))[kept]
     if recording.action_frames is not None:
         check_action_frames(recording, kept, number)
         merges = []  # each row is a whole transition already
-    action = np.pad(merge_actions(action, kept, merges), ((0, 1), (0, 0)))
-    recording = replace(recording, origin=times[0])
+    if recording.log:
+        action = merge_in_time(action, recording.log, times[kept] - times[0], merges)
+    else:
+        action = merge_actions(action, kept, merges)
+    action = np.pad(action, ((0, 1), (0, 0)))
+    episode = partial(replace, recording, origin=times[0], log=None, logged=None)
     return [
-        replace(recording, times=times[kept[part]], frames=recording.frames[kept[part]], action=action[part])
+        episode(times=times[kept[part]], frames=recording.frames[kept[part]], action=action[part])
         for part in np.split(np.arange(len(kept)), np.flatnonzero(np.diff(number)) + 1)
         if len(part) > 1
     ]
 
 
+def in_held_out_order(episodes: list[Recording]) -> list[Recording]:
+    """The episodes, so that any number of last ones holds the last of each task, in proportion, and not its first."""
+    totals = Counter(episode.task for episode in episodes)
+    seen: Counter[str] = Counter()
+    progress = []
+    for episode in episodes:
+        progress.append(seen[episode.task] / max(totals[episode.task] - 1, 1))
+        seen[episode.task] += 1
+    return [episodes[place] for place in np.argsort(progress, kind="stable")]
+
+
 def assign_splits(episodes: list[Recording], test: float | None, added: bool = False) -> None:
-    """Holds out the last episodes, unless the source has its own split. Both splits get labelled ones if possible.
+    """Holds out the last episodes of each task, unless the source has its own split.
+
+    Both splits get labelled ones if possible.
 
     added: whether they join a dataset, which has a test split already.
     """
@@ -266,14 +305,15 @@ def assign_splits(episodes: list[Recording], test: float | None, added: bool = F
         return
     else:
         held_out = max(2 if total > 9 else 1, total // 10)  # the agent's and background's shares compare two episodes
-        held_out = min(held_out, total - added)
+        tasks = sum(count > 1 for count in Counter(episode.task for episode in episodes).values())
+        held_out = min(max(held_out, min(tasks, total // 3)), total - added)
     labelled = [episode for episode in episodes if episode.is_labelled]
     others = [episode for episode in episodes if not episode.is_labelled]
     count = held_out if labelled else 0
     if labelled and others and held_out:
         count = min(max(1, round(held_out * len(labelled) / total)), len(labelled) - 1)
     for group, last in ((labelled, count), (others, held_out - count)):
-        for number, episode in enumerate(group):
+        for number, episode in enumerate(in_held_out_order(group)):
             episode.split = SPLITS[number >= len(group) - last]
 
 

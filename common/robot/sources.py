@@ -27,7 +27,7 @@ class Sources:
 
 
 def source_file(shard: Path) -> Path:
-    """The file beside a shard that holds the `frame` and `time` of its frames."""
+    """The file beside a shard that holds the `frame` and `time` of its frames, and each episode's `fingerprint`."""
     return shard.with_suffix(".source.npz")
 
 

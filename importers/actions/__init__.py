@@ -1,38 +1,23 @@
-"""Action files: which rows and columns of an array or a table are a recording's actions."""
+"""Action files: which rows of an array or a table are the actions of which frames."""
 
 from __future__ import annotations
 
-import itertools
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import numpy as np
 
 from common.cli import UserError
 from common.media import naming
-from importers.actions.tables import MISSING, NUMBER, Table, column_name, is_number, read_table
+from importers.actions.choice import CHOOSE, NOT_ACTIONS, action_columns, select
+from importers.actions.clock import Log, Timing, find_clock, place_rows
+from importers.actions.exports import Exported, unescaped
+from importers.actions.merging import shifted
+from importers.actions.tables import NUMBER, Table, column_name, read_table
 
 SUFFIXES = (".npy", ".csv", ".tsv", ".txt")
-INDEX = re.compile(r"|unnamed_0|i|id|idx|index|(frame|row|sample|step|time_?step)s?_?(id|idx|index|no|nr|num|number)?")
-TIME = re.compile(r"(t|ts|(\w+_)?(time|timestamps?|stamp)|elapsed|secs?|seconds|ms)(_([mun]?s|m?secs?|seconds))?")
-END_FLAG = r"(is_|ep_|episode_)?(done|terminal|(termin|trunc)at(ed|ion)|timeout)s?|is_(first|last)"
-EPISODE = r"(ep|episode|traj|trajectory)(_?(id|idx|index|no|nr|num|number|end|start|len|length)s?)?"
-OTHER = re.compile(
-    r"(task|trial)(_?(id|idx|index|no|nr|num|number))?|seed|date|datetime|file_?(name)?|image|path"
-    r"|(note|comment|remark|info)s?|(language_)?instruction"
-    rf"|{EPISODE}|(\w+_)?(rewards?|discount|success|{END_FLAG})"
-)
-NOT_ACTIONS = re.compile("|".join(pattern.pattern for pattern in (INDEX, TIME, OTHER)))
-ACTION = re.compile(r"actions?(_\w+|\d+)?")
-OBSERVATION = re.compile(r"(next_)?(obs|observation|state)s?(_\w+|\d+)?")  # no action beside a column that is named so
-DATE_OR_FILE = re.compile(r"\d{4}-\d\d-\d\d|\d:\d\d|\.(png|jpe?g)$")
-CHOOSE = "--action-columns selects the actions"
-
-
-class ChoiceError(UserError):
-    """A flag names what a file does not have. That ends an import, where a broken episode would be left out."""
 
 
 @dataclass
@@ -43,6 +28,8 @@ class Actions:
     titles: list[str] | None = None  # the names as the source writes them
     left_out: list[str] = field(default_factory=list)  # the names of a table's other columns
     frames: np.ndarray | None = None  # those that have a row, if not all do; `values` repeats rows for the others
+    log: Log | None = None  # when its rows apply, if they are matched to the frames by time
+    logged: np.ndarray | None = None  # bool (frames - 1,): the transitions that have an action, unless all do
 
 
 def as_matrix(array: np.ndarray) -> np.ndarray:
@@ -94,50 +81,121 @@ def load_actions(
     columns: Sequence[str] = (),
     header: bool | None = None,
     headerless_siblings: bool = False,
+    timing: Timing | None = None,
+    exported: Exported | None = None,
 ) -> Actions:
     """The actions of a recording, checked against its number of frames.
 
-    times: of the frames in seconds, if known; they identify an unnamed time column.
+    times: of the frames in seconds, if known; a table with a clock is compared with them, or matched to them.
     columns: names or numbers of the action columns; by default all but index and time.
     header: whether a first row of numbers is a header; by default inferred.
     headerless_siblings: whether other tables of the same import start with data.
+    exported: the table's entry in the index of an export.
     """
-    table = None
+    timing = timing or Timing()
     if path.suffix.lower() == ".npy":
         actions = from_array(path, columns)
-    else:
-        table = read_table(path, NOT_ACTIONS, words=True, header=header)
-        notes: list[str] = []
-        if header is None:
-            header = has_numbered_header(table, frames, headerless_siblings, notes)
-        if header and table.names is None and len(table.rows) > 1:
-            del table.rows[0]
-        numbers = frames_of_rows(table, frames)
-        if columns:
-            chosen = select(path, columns, table.names, table.width)
-        else:
-            chosen = action_columns(table, times, notes, skips_frames=numbers is not None)
-        names = [table.names[column] for column in chosen] if table.names else None
-        titles = [table.titles[column] for column in chosen] if table.titles else None
-        left_out = [name for name in table.names or () if name not in (names or ())]
-        actions = Actions(table_values(table, chosen), names, notes, titles, left_out, numbers)
+        check_row_count(path, len(actions.values), frames, timing, "save them as a table with a column of times")
+        for row, column in np.argwhere(is_damaged(actions.values[: (frames or len(actions.values)) - 1]))[:1]:
+            raise not_finite(path, f"row {row}", actions.titles[column] if actions.titles else column)
+        return by_position(actions, frames, timing.shift)
 
-    rows = len(actions.values)
-    if frames is not None and actions.frames is None and frames - rows not in (0, 1):
-        raise UserError(f"{path} has {rows} rows of actions for {frames} frames; expected {frames} or {frames - 1}")
-    used = actions.values[: (frames or rows) - 1]  # the last frame's action is never used
-    for row, column in np.argwhere(~is_finite(used) if table else is_damaged(used))[:1]:
-        place = f"line {table.rows[row].number}" if table else f"row {row}"
-        name = actions.titles[column] if actions.titles else chosen[column] if table else column
-        raise UserError(f"{path}, {place}: an action is missing or not finite, in column {name}; {CHOOSE}")
-    finite = is_finite(actions.values).all(axis=1)
-    if table and len(table.gaps) == 1 and rows + 1 == frames:
+    table = read_table(path, NOT_ACTIONS, words=True, header=header)
+    notes: list[str] = []
+    if header is None:
+        header = has_numbered_header(table, frames, headerless_siblings, notes)
+    if header and table.names is None and len(table.rows) > 1:
+        del table.rows[0]
+    numbers = frames_of_rows(table, frames)
+    if exported and frames and (table.names or [])[:2] == ["frame", "time"]:
+        if timing != Timing():
+            notes.append("exported rows belong to their frames already, and are not shifted or matched by time")
+        chosen = select(path, columns, table.names, table.width) if columns else [*range(2, table.width)]
+        if numbers is None:
+            check_row_count(path, len(table.rows), frames, Timing(), "export them again")
+        actions = by_frame(from_table(table, chosen, notes, frames - 1), frames, numbers)
+        return replace(actions, logged=exported.covers(frames))
+
+    clock = find_clock(table, timing.column, is_optional=bool(columns))
+    skips_frames = numbers is not None and (np.diff(numbers) > 1).any() and not timing.column
+    log = None
+    if clock and times is not None and len(times) > 1 and not skips_frames:
+        log = place_rows(table, clock, times, timing, notes)
+    if columns:
+        chosen = select(path, columns, table.names, table.width)
+    else:
+        chosen = action_columns(table, times, notes, numbers is not None or log is not None, clock)
+    if log and times is not None:
+        return by_time(table, chosen, notes, log, times - times[0], timing.shift)
+    if frames and numbers is not None:
+        if timing.shift:
+            raise UserError(f"{path} names the frame of each row, so it takes no --action-shift")
+        return by_frame(from_table(table, chosen, notes, frames - 1), frames, numbers)
+    remedy = "--source-fps lets them be matched by time" if clock else "--time-column matches them by time"
+    check_row_count(path, len(table.rows), frames, timing, remedy)
+    actions = from_table(table, chosen, notes, (frames or len(table.rows)) - 1)  # the last frame's action is not used
+    if len(table.gaps) == 1 and len(table.rows) + 1 == frames:
         raise UserError(f"{path}, line {table.gaps[0]}: this empty row may be a missing action; fill or delete it")
-    if table and table.has_only_integers(chosen) and (abs(actions.values[finite]) < 2**63).all():
-        actions.values = actions.values[finite].astype(np.int64)
-    if frames and actions.frames is not None:
-        latest = np.searchsorted(actions.frames, np.arange(frames - 1), "right") - 1
+    return by_position(actions, frames, timing.shift)
+
+
+def not_finite(path: Path, place: str, column: str | int) -> UserError:
+    return UserError(f"{path}, {place}: an action is missing or not finite, in column {column}; {CHOOSE}")
+
+
+def fits_frames(rows: int, frames: int, shift: int) -> bool:
+    """Whether there is a row for each frame, or for all but the last; before the shift or after it."""
+    return frames - rows in (0, 1) or frames - (rows - max(shift, 0)) in (0, 1)
+
+
+def check_row_count(path: Path, rows: int, frames: int | None, timing: Timing, remedy: str) -> None:
+    """For rows that are matched to frames by position."""
+    if timing.start is not None or timing.column not in (None, "none"):
+        raise UserError(f"{path}: --log-start and --time-column need the times of its rows and of the frames; {remedy}")
+    if frames is not None and not fits_frames(rows, frames, timing.shift):
+        expected = f"expected {frames} or {frames - 1}"
+        raise UserError(f"{path} has {rows} rows of actions for {frames} frames; {expected}, or else {remedy}")
+
+
+def from_table(table: Table, chosen: list[int], notes: list[str], used: int) -> Actions:
+    """The chosen columns. The first `used` rows must be complete; a later one is dropped if it is not."""
+    names = [table.names[column] for column in chosen] if table.names else None
+    titles = [unescaped(table.titles[column]) for column in chosen] if table.titles else None
+    values = table_values(table, chosen)
+    for row, column in np.argwhere(~is_finite(values))[:1]:
+        if row < used:
+            raise not_finite(table.path, f"line {table.rows[row].number}", (titles or chosen)[column])
+        values = values[:row]
+    if table.has_only_integers(chosen) and (abs(values) < 2**63).all():
+        values = values.astype(np.int64)
+    return Actions(values, names, notes, titles, [name for name in table.names or () if name not in (names or ())])
+
+
+def by_position(actions: Actions, frames: int | None, shift: int) -> Actions:
+    """Row t + shift becomes row t, if the rows fit the frames at all."""
+    if frames and shift and fits_frames(len(actions.values), frames, shift):
+        actions.values, actions.logged = shifted(actions.values, frames, shift)
+    return actions
+
+
+def by_frame(actions: Actions, frames: int, numbers: np.ndarray | None) -> Actions:
+    """For a table that has rows only for the frames `numbers`; None stands for all."""
+    if numbers is not None:
+        latest = np.searchsorted(numbers, np.arange(frames - 1), "right") - 1
         actions.values = actions.values[latest.clip(min=0)]
+        actions.frames = numbers
+    return actions
+
+
+def by_time(table: Table, chosen: list[int], notes: list[str], log: Log, elapsed: np.ndarray, shift: int) -> Actions:
+    """The rows that apply while the frames were taken. Row r + shift applies at the time of row r."""
+    first = max(int(np.searchsorted(log.end, 0, "right")), -shift)
+    stop = min(int(np.searchsorted(log.start, elapsed[-1] - 1e-6)), len(table.rows) - shift)
+    if first >= stop:
+        raise UserError(f"{table.path} has too few rows for --action-shift {shift}")
+    actions = from_table(replace(table, rows=table.rows[first + shift : stop + shift]), chosen, notes, stop - first)
+    actions.log = log[first:stop]
+    actions.logged = actions.log.covers(elapsed)
     return actions
 
 
@@ -160,7 +218,7 @@ def table_values(table: Table, columns: list[int]) -> np.ndarray:
     values = np.empty((len(table.rows), len(columns)), object)
     values[:, ~words] = table.numbers(np.array(columns)[~words].tolist())
     for place in np.flatnonzero(words):
-        values[:, place] = [*table.column(columns[place])]
+        values[:, place] = [*map(unescaped, table.column(columns[place]))]
     return values
 
 
@@ -174,21 +232,6 @@ def from_array(path: Path, columns: Sequence[str]) -> Actions:
             array = array[0]
         values = as_matrix(array)
     return Actions(values[:, select(path, columns, None, values.shape[1])] if columns else values)
-
-
-def select(path: Path, columns: Sequence[str], names: list[str] | None, width: int) -> list[int]:
-    chosen = []
-    for column in columns:
-        if column.isdecimal() and int(column) < width:
-            chosen.append(int(column))
-        elif names and column_name(column) in names:
-            chosen += [place for place, name in enumerate(names) if name == column_name(column)]
-        elif names and f"{column_name(column)}_0" in names:  # all numbers of a list
-            chosen += [place for place, name in enumerate(names) if re.fullmatch(rf"{column_name(column)}_\d+", name)]
-        else:
-            known = ", ".join(names) if names else f"0 to {width - 1}"
-            raise ChoiceError(f"{path} has no column {column}, only {known}")
-    return chosen
 
 
 def starts_with_data(path: Path) -> bool:
@@ -219,80 +262,4 @@ def has_numbered_header(table: Table, frames: int | None, headerless_siblings: b
         raise table.error(0, f"{first} may be a header or an action; add --action-header yes or --action-header no")
     # Discrete actions often start with 0, the no-op.
     notes.append("the first row, 0, is taken as an action; if it is a header, add --action-header yes")
-    return False
-
-
-def action_columns(table: Table, times: np.ndarray | None, notes: list[str], skips_frames: bool = False) -> list[int]:
-    """All columns but those that number, time or describe the rows."""
-    chosen: list[int] = []
-    names_its_actions = any(map(ACTION.fullmatch, table.names or ()))
-    for column, cell in enumerate(table.cells(0)):
-        name = table.names[column] if table.names else None
-        if not name and not any(table.column(column)):
-            continue
-        if all(not each or each.lower() in MISSING for each in table.column(column)):
-            is_action = False
-        elif name is not None and NOT_ACTIONS.fullmatch(name):
-            if is_number(cell) and not OTHER.fullmatch(name) and not skips_frames:
-                check_order(table, column, name)
-            is_action = False
-        elif DATE_OR_FILE.search(cell) or (names_its_actions and OBSERVATION.fullmatch(name or "")):
-            is_action = False
-        elif table.holds_words(column):
-            is_action = True
-        elif table.width > 1 and not ACTION.fullmatch(name or "") and is_counter(table, column):
-            is_action = False
-        else:
-            is_leading = not chosen and column < min(2, table.width - 1)
-            is_action = not (is_leading and is_index_or_time(table, column, times, notes))
-        if is_action:
-            chosen.append(column)
-        else:
-            notes.append(f"column {name or column} is not taken as an action; {CHOOSE}")
-    if not chosen:
-        raise UserError(f"{table.path} has only index, time and empty columns; {CHOOSE}")
-    return chosen
-
-
-def is_counter(table: Table, column: int) -> bool:
-    """Whether a column counts the rows, from any number on. A few rows of an action could do so by chance."""
-    pairs = itertools.pairwise(table.column(column))
-    return len(table.rows) >= 8 and all(a.isdecimal() and b.isdecimal() and int(b) == int(a) + 1 for a, b in pairs)
-
-
-def check_order(table: Table, column: int, name: str) -> None:
-    """Rows are matched to frames by position, so none may be missing or out of order."""
-    steps = np.diff(table.numbers([column])[:, 0])
-    wrong = steps < 0
-    if len(steps) and INDEX.fullmatch(name) and np.median(steps) == 1:
-        wrong = steps != 1
-    if wrong.any():
-        cause = f"by column {name or column}, a row is missing, repeated or out of order; if not, {CHOOSE}"
-        raise table.error(int(wrong.argmax()) + 1, cause)
-
-
-def is_index_or_time(table: Table, column: int, times: np.ndarray | None, notes: list[str]) -> bool:
-    """Judges a column by its values, where its name says nothing."""
-    values = table.numbers([column])[:, 0]
-    steps = np.diff(values)
-    if len(values) < 4 or not (steps > 0).all():
-        return False
-    step = np.median(steps)
-    is_index = step == 1 and values[0] in (0, 1) and (steps % 1 == 0).all()
-    is_time = values[0] > 1e9  # Unix time
-    is_even = (abs(steps - step) < step / 2).all()
-    if times is not None and len(times) >= len(values):
-        elapsed = times[: len(values)] - times[0]
-        tolerance = np.median(np.diff(times)) / 2 + 0.01 * elapsed
-        is_time |= any((abs((values - values[0]) / unit - elapsed) < tolerance).all() for unit in (1, 1e3, 1e6, 1e9))
-    if is_index:
-        check_order(table, column, "")
-    if is_index or is_time:
-        if table.names and not table.names[column].isdecimal():
-            raise UserError(f"{table.path}: column {table.names[column]} may be an index or a time; {CHOOSE}")
-        return True
-    if is_even and times is None:
-        raise UserError(f"{table.path}: column {column} rises steadily and may be a time; {CHOOSE}")
-    if is_even:
-        notes.append(f"column {column} rises steadily, but not as the video's time: it is taken as an action; {CHOOSE}")
     return False

@@ -27,6 +27,7 @@ NUMBER = re.compile(r"[-+]?(\d+(\.\d*|,\d+)?|[.,]\d+)([eE][-+]?\d+)?")
 INTEGER = re.compile(r"[-+]?\d+|true|false", re.IGNORECASE)
 THOUSANDS = re.compile(r"[-+]?[1-9]\d{0,2}[.,]\d{3}")
 UNIT = re.compile(r" *(\([^\d)][^)]*\)|\[[^\d\]][^\]]*\])")
+BARE_UNIT = re.compile(r"([mun]?s|sec|seconds|deg|degrees|rad|[mc]?m|nm|hz|px)(_s2?)?")
 # A list as Python, NumPy or torch print it, perhaps in quotes. NumPy breaks long ones into lines.
 LIST = re.compile(
     r'(?<![^\s,;|])("?)(?:(?:array|tensor)\((\[+[^][]+\]+)[^()]*\)'
@@ -177,8 +178,17 @@ def find_separator(sample: list[Line]) -> str:
         cells = [cell for line in sample for cell in split(line.text, separator)]
         return sum(character.isalnum() for cell in cells if is_number(cell) for character in cell)
 
+    def sets_text_apart(separator: str) -> bool:
+        """Whether spaces lie within its cells, as in 1 May 2024 or 20 ms."""
+        texts = ("".join(word for word in line.text.split() if not is_number(word)) for line in sample)
+        return all(
+            text and separator in (line.text if separator == "\t" else text) for line, text in zip(sample, texts)
+        )
+
     if any(map(digits, SEPARATORS)):
-        return max(SEPARATORS, key=digits)
+        best = max(SEPARATORS, key=digits)
+        others = (each for each in SEPARATORS[:-1] if best == " " and digits(each) and sets_text_apart(each))
+        return next(others, best)
     return max(SEPARATORS[:-1], key=lambda separator: sum(separator in line.text for line in sample))
 
 
@@ -221,8 +231,14 @@ def header_candidates(above: list[Line], separator: str, width: int) -> Iterator
 
 def find_names(above: list[Line], separator: str, width: int, known: re.Pattern[str]) -> list[str] | None:
     """The header among titles, comments and units: the last line of the right width with the most known names."""
+
+    def score(names: list[str]) -> tuple[bool, int]:
+        names = [name for name in names if name]
+        has_units = 2 * sum(bool(BARE_UNIT.fullmatch(name)) for name in names) > len(names)
+        return not has_units, sum(bool(known.fullmatch(name)) for name in names)
+
     candidates = [[*map(column_name, cells)] for cells in header_candidates(above, separator, width)]
-    return max(candidates, key=lambda names: sum(bool(known.fullmatch(name)) for name in names if name), default=None)
+    return max(candidates, key=score, default=None)
 
 
 def pack_lists(text: str) -> str:

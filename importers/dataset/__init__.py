@@ -19,6 +19,7 @@ from common.cli import UserError, atomic_path, in_processes, write_json
 from common.robot.action_columns import Column
 from importers.dataset import resume
 from importers.dataset.columns import with_columns
+from importers.dataset.identity import MAX_NAMED
 from importers.dataset.shards import check_mask_shape, has_actions_of, make_shard, starts_with
 from importers.recordings import (
     SPLITS,
@@ -39,6 +40,17 @@ class Plan:
     listing: bytes  # episodes.csv
 
 
+def report_unlogged(recordings: list[Recording]) -> None:
+    counts = [
+        f"{np.sum(~one.logged):,} of {one.name}"
+        for one in recordings
+        if one.logged is not None and not one.logged.all() and one.action_frames is None
+    ]
+    if counts:
+        more = f" and some of {len(counts) - MAX_NAMED:,} more" if counts[MAX_NAMED:] else ""
+        print(f"left out: frames that no row of actions covers: {', '.join(counts[:MAX_NAMED])}{more}")
+
+
 def make_episodes(
     recordings: list[Recording], args: Settings, source: str, fixed: list[Column] | None = None
 ) -> list[Recording]:
@@ -48,7 +60,14 @@ def make_episodes(
         if not parts:
             print(f"left out: {recording.name}: it gives no episode of two or more frames")
         episodes += parts
-    assign_splits(episodes, args.test, args.add)
+    report_unlogged(recordings)
+    if args.clip_seconds:
+        assign_splits(episodes, args.test, args.add)
+    else:  # a recording that a stalled log has cut stays in one split
+        whole = {episode.name: episode for episode in episodes}
+        assign_splits([*whole.values()], args.test, args.add)
+        for episode in episodes:
+            episode.split = whole[episode.name].split
     if args.add and episodes:
         return episodes
     if missing := sorted({*SPLITS} - {episode.split for episode in episodes}):
@@ -81,6 +100,7 @@ def make_plan(
     meta |= normalise_actions(episodes, fixed)
     meta["labelled_episodes"] = count_labelled(episodes)
     meta["applied_flip"] = mode(episode.flip for episode in episodes)
+    meta["depth_range"] = next((episode.depth_range for episode in episodes if episode.depth_range), None)
     shards = {}
     listing = io.StringIO()
     table = csv.writer(listing, lineterminator="\n")
@@ -167,7 +187,7 @@ def import_episodes(episodes: list[Recording], args: Settings, folder: Path, pla
     if args.workers > 1:
         in_processes(make_shard, jobs, args.workers, args.name)
     else:
-        for job in tqdm(jobs, args.name, unit="file"):
+        for job in tqdm(jobs, args.name, unit="file", disable=None):
             make_shard(*job)
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import csv
 import json
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
@@ -22,13 +22,14 @@ from common.cli import UserError, atomic_path, write_json
 from common.robot.action_columns import Column, from_meta
 from common.robot.sources import episode_lengths, file_stem, read_listing, source_file
 from importers.dataset import resume
-from importers.dataset.sources import frame_sources
+from importers.dataset.identity import Held
+from importers.dataset.sources import frame_sources, shard_paths
 from importers.recordings import SPLITS, Settings
 
 Source = TypeVar("Source", bound=Settings)
 Meta = dict[str, Any]
 Rows = list[dict[str, str]]  # of episodes.csv
-Make = Callable[[Path, Meta, list[Column], set[str]], None]  # import_data.make, with its flags
+Make = Callable[[Path, Meta, list[Column], Held], None]  # import_data.make, with its flags
 MAPPING = ("action_dim", "action_low", "action_high", "action_mapping")
 START = dict.fromkeys(SPLITS, 0)
 
@@ -41,17 +42,34 @@ def with_settings_of(folder: Path, meta: Meta, args: Source) -> Source:
         raise UserError(f"--add: {folder} has frames of {meta['image_size']} pixels, not of --size {args.size}")
     if args.action_kinds and meta["action_dim"]:
         raise UserError(f"--add: the action columns of {folder} have their kinds; leave out --action-kinds")
-    names = ["fit", "reduce"] if args.fps or args.stride else ["fit", "reduce", "fps", "stride"]
-    inherited = {
-        name: meta[name] for name in names if meta.get(name) and getattr(args, name) == getattr(Settings, name)
-    }
-    inherited["size"] = meta["image_size"]
-    print(f"as in {folder}:", *(f"--{name} {value}" for name, value in inherited.items()))
-    return replace(args, **inherited)
+    names = ["fit", "reduce", "flip", "channels"] + ([] if args.fps or args.stride else ["fps", "stride"])
+    defaults: Meta = {name: meta.get(name) for name in names}
+    if (kind := resume.source_kind(meta)) == resume.source_kind(vars(args)):  # these describe a source's files
+        defaults["pixel_range"] = meta.get("pixel_range") and tuple(meta["pixel_range"])
+        if args.actions or kind != "videos":
+            defaults["action_shift"] = meta.get("action_shift")
+        if kind == "videos" and not args.fps and has_image_folders(folder, meta):
+            defaults["source_fps"] = meta.get("source_fps") or meta.get("fps")
+    unset = [name for name in defaults if getattr(args, name) == getattr(type(args), name)]
+    flags = {name: defaults[name] for name in unset if defaults[name] is not None} | {"size": meta["image_size"]}
+    words = (f"--{name.replace('_', '-')} {' '.join(map(str, np.ravel(value)))}" for name, value in flags.items())
+    print(f"as in {folder}:", *words)
+    return replace(args, **flags, inherited=flags | depth_range_of(meta))
 
 
-def shard_paths(folder: Path, split: str, first: int, count: int) -> list[Path]:
-    return [folder / split / f"{number:05d}.h5" for number in range(first, first + count)]
+def has_image_folders(folder: Path, meta: Meta) -> bool:
+    """Whether the first import, of a folder of recordings, had any that are no videos."""
+    rows = read_listing(folder)
+    first = rows_between(rows, START, meta["added"][0]["first_episodes"]) if "added" in meta else rows
+    return any(file_stem(row["recording"]) == row["recording"] for row in first)
+
+
+def depth_range_of(meta: Meta) -> Meta:
+    """The `depth_range` of the first import that had one, or else None. Nothing if the dataset did not record it."""
+    for entry in (meta, *meta.get("added", [])):
+        if limits := entry.get("depth_range") or entry.get("pixel_range"):
+            return {"depth_range": tuple(limits)}
+    return {"depth_range": None} if "depth_range" in meta else {}
 
 
 def places(folder: Path, entry: Meta) -> list[Path]:
@@ -67,24 +85,6 @@ def count_episodes(folder: Path, meta: Meta) -> dict[str, int]:
 
 def rows_between(listing: Rows, first: dict[str, int], end: dict[str, int]) -> Rows:
     return [row for row in listing if first[row["split"]] <= int(row["episode"]) < end[row["split"]]]
-
-
-def is_same_source(entry: Meta, settings: Meta) -> bool:
-    """Whether two imports read the same folder, which may have grown, or copies of the same files."""
-    is_copy = settings["files"] > 0 and entry.get("folder_fingerprint") == settings["folder_fingerprint"]
-    return is_copy or Path(entry.get("folder", "")).resolve() == Path(settings["folder"]).resolve()
-
-
-def held_recordings(meta: Meta, listing: Rows, end: dict[str, int], settings: Meta) -> set[str]:
-    """The recordings of this source that the episodes before `end` come from."""
-    imports: list[Meta] = [meta | {"first_episodes": START, "prefix": ""}, *meta.get("added", [])]
-    ends = [*(entry["first_episodes"] for entry in imports[1:]), end]
-    return {
-        row["recording"].removeprefix(entry["prefix"])
-        for entry, own_end in zip(imports, ends)
-        if is_same_source(entry, settings)
-        for row in rows_between(rows_between(listing, START, end), entry["first_episodes"], own_end)
-    }
 
 
 def free_prefix(listing: Rows, new: Rows, source: str) -> str:
@@ -129,7 +129,7 @@ def grown(meta: Meta, entry: Meta, part_meta: Meta) -> Meta:
     return meta if meta["action_dim"] else meta | {name: part_meta[name] for name in MAPPING}
 
 
-def import_apart(part: Path, settings: Meta, make: Make, columns: list[Column], held: set[str]) -> Meta:
+def import_apart(part: Path, settings: Meta, make: Make, columns: list[Column], held: Held) -> Meta:
     """Imports the recordings into the hidden folder, and returns its meta.json."""
     try:
         resume.must_restart(part, resume.read_meta(part), settings)
@@ -145,15 +145,22 @@ def move_shards(part: Path, part_meta: Meta, targets: list[Path]) -> None:
         source_file(shard).replace(source_file(target))
 
 
-def add(folder: Path, settings: Meta, make: Make) -> None:
-    """Adds the recordings that the dataset lacks. For a finished addition, it writes the shards that were deleted."""
+def is_repeated(entry: Meta, settings: Meta, inherited: Collection[str]) -> bool:
+    """Whether an addition was made by the same command. An earlier version may have inherited fewer flags."""
+    compared = settings.keys() - {*resume.SUMMARY} - {name for name in inherited if entry.get(name) is None}
+    return all(entry.get(name) == settings[name] for name in compared)
+
+
+def add(folder: Path, settings: Meta, make: Make, inherited: Collection[str] = ()) -> None:
+    """Adds the recordings that the dataset lacks. For a finished addition, it writes the shards that were deleted.
+
+    inherited: the settings that are the dataset's, rather than the command's.
+    """
     settings = json.loads(json.dumps(settings, default=str))  # as they are read back
-    compared = settings.keys() - {*resume.SUMMARY}
     part = folder / ".adding"
     with locks.lock(folder / ".adding.lock", wait=True):
         meta = resume.read_meta(folder)
-        same = (entry for entry in meta.get("added", []) if all(entry.get(key) == settings[key] for key in compared))
-        earlier = next(same, None)
+        earlier = next((entry for entry in meta.get("added", []) if is_repeated(entry, settings, inherited)), None)
         if earlier and all(path.exists() for path in places(folder, earlier)):
             print(f"{folder} already holds these recordings")
             return
@@ -164,10 +171,11 @@ def add(folder: Path, settings: Meta, make: Make) -> None:
         if len(listing) != sum(end.values()):
             raise UserError(f"{folder / 'episodes.csv'} does not list all episodes; import them again to add more")
 
-        part_meta = import_apart(part, settings, make, from_meta(meta), held_recordings(meta, listing, end, settings))
+        held = Held(folder, earlier["first_shards"] if earlier else meta["shards"])
+        part_meta = import_apart(part, settings, make, from_meta(meta), held)
         entry = {name: value for name, value in part_meta.items() if name not in (*MAPPING, *resume.SUMMARY)}
         if earlier:
-            if earlier | entry != earlier:
+            if any(entry[name] != earlier[name] for name in entry.keys() & earlier.keys()):
                 raise UserError(f"{settings['folder']} is now read differently than when it was added to {folder}")
             move_shards(part, part_meta, places(folder, earlier))
         else:

@@ -9,15 +9,16 @@ import numpy as np
 
 from common.cli import UserError
 from common.robot.action_columns import Column
-from importers.actions import CHOOSE, is_finite
+from importers.actions import is_finite
 from importers.actions.action_kinds import infer_columns
+from importers.actions.choice import CHOOSE
 from importers.actions.tables import column_name
 from importers.recordings import Recording, Settings, column_names, without_broken
 
 
 def used(recording: Recording) -> np.ndarray:
     """The rows of its transitions."""
-    return recording.action[: len(recording.times) - 1]
+    return recording.action if recording.log else recording.action[: len(recording.times) - 1]
 
 
 def with_transitions(recordings: list[Recording]) -> list[Recording]:
@@ -96,7 +97,7 @@ def with_columns(recordings: list[Recording], args: Settings, fixed: list[Column
     ]
     if not (labelled := with_transitions(recordings)):
         return recordings
-    lengths = [len(one.times) - 1 for one in labelled]
+    lengths = [len(used(one)) for one in labelled]
     actions = [one.action for one in labelled]
     columns = fixed or infer_columns(actions, lengths, names, args.reduce, args.action_kinds or ())
     return [replace(one, columns=columns) if one.is_labelled else one for one in recordings]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +32,13 @@ def read_meta(folder: Path) -> dict[str, Any]:
             f"{folder} holds files of an earlier version; take another --name, or see import_data.py legacy"
         )
     return {}
+
+
+def source_kind(settings: Mapping[str, Any]) -> str:
+    """Which subcommand has these settings: videos, lerobot or arrays."""
+    if "action" not in settings:
+        return "videos"
+    return "arrays" if "source_fps" in settings else "lerobot"
 
 
 def advice(folder: Path) -> str:

@@ -61,7 +61,7 @@ def write_sources(path: Path, episodes: list[Recording]) -> None:
     frame = np.concatenate([episode.frames for episode in episodes])
     time = np.concatenate([episode.times - episode.origin for episode in episodes])
     with atomic_path(path) as temporary:
-        np.savez(temporary, frame=frame, time=time)
+        np.savez(temporary, frame=frame, time=time, fingerprint=[episode.fingerprint for episode in episodes])
 
 
 def shard_actions(episodes: list[Recording]) -> np.ndarray:

@@ -11,14 +11,32 @@ from common.cli import UserError, read_json
 from common.robot.sources import Sources, episode_lengths, read_listing, source_file
 
 
-def frame_sources(folder: Path, split: str) -> Sources:
+def shard_paths(folder: Path, split: str, first: int, count: int) -> list[Path]:
+    return [folder / split / f"{number:05d}.h5" for number in range(first, first + count)]
+
+
+def fingerprints(folder: Path, split: str, shard_count: int) -> list[str]:
+    """For each episode in a split's first shards, that of its recording. Empty for imports that kept none."""
+    known: list[str] = []
+    for shard in shard_paths(folder, split, 0, shard_count):
+        stored = None
+        if (path := source_file(shard)).exists():
+            with media.naming(path), np.load(path) as arrays:
+                stored = arrays.get("fingerprint")
+        known += [""] * len(episode_lengths(shard)) if stored is None else stored.tolist()
+    return known
+
+
+def frame_sources(folder: Path, split: str, shard_count: int | None = None) -> Sources:
     """Where each frame of a split comes from. `folder` is the dataset's, such as data/mine.
+
+    shard_count: if given, only the frames of so many shards.
 
     A simulated episode is a recording of its own, such as train/00003, without times. Older imports kept no frame
     numbers: see `compat.replay` for how they are recovered.
     """
     meta = read_json(folder / "meta.json")
-    shards = [folder / split / f"{number:05d}.h5" for number in range(meta["shards"][split])]
+    shards = shard_paths(folder, split, 0, meta["shards"][split] if shard_count is None else shard_count)
     by_shard = [episode_lengths(shard) for shard in shards]
     lengths = [length for each in by_shard for length in each]
     listing = read_listing(folder)

@@ -13,7 +13,7 @@ from tqdm import tqdm
 
 from common import media
 from common.cli import UserError
-from importers.actions import ChoiceError
+from importers.actions.choice import ChoiceError
 
 
 def choose_camera(source: str | Path, cameras: Sequence[str], wanted: str | None) -> str:

@@ -20,13 +20,15 @@ from tqdm import tqdm
 from common import media
 from common.cli import UserError
 from common.installation import python_command
-from importers.actions import Actions, ChoiceError, join_arrays
+from importers.actions import Actions, by_position, join_arrays
+from importers.actions.choice import ChoiceError
 from importers.files import stores
 from importers.files.cameras import MAX_CAMERAS
 from importers.files.folders import report_unused
 from importers.files.robots import choose_actions, choose_camera, skipping
 from importers.files.stores import Entry
 from importers.readers import layouts
+from importers.readers.companions import add_actions
 from importers.readers.layouts import Layout
 from importers.readers.pixels import Convention, as_upright_rgb
 from importers.recordings import SPLITS, Recording, Settings
@@ -55,8 +57,6 @@ class Arrays(Settings):
     shorter one"""
     source_fps: float | None = None
     """frame rate of the recordings, for --fps and --clip-seconds; None: the file's control_freq, or 50 for ALOHA"""
-    action_shift: Literal[0, 1] | None = None
-    """row t + shift of the actions leads from frame t to t+1; None: that of the layout, or 0"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -251,7 +251,7 @@ def find_demos(source: Path, args: Arrays | None = None) -> list[Demo]:
     report_unused([source], {os.path.abspath(path) for path in paths})
     demos = [
         demo
-        for path in tqdm(paths, "looking at files")
+        for path in tqdm(paths, "looking at files", disable=None)
         for demo in list_demos(path, str(path.relative_to(source)), args)
     ]
     if any(demo.layout.name != "unknown" for demo in demos):
@@ -292,7 +292,7 @@ def choose_arrays(demos: list[Demo], args: Arrays) -> tuple[str, list[str]]:
     camera = choose_camera(args.folder, cameras, None if args.frames else args.camera)
 
     arrays = sorted({name for demo in demos for name in demo.arrays})
-    wanted: str | None = args.action
+    wanted: str | None = "none" if args.actions else args.action
     if wanted == "action" and demo.layout.actions in arrays:
         wanted = demo.layout.actions
     elif wanted == "action" and is_unknown and not any(re.match(r"actions?([./]|$)", name) for name in arrays):
@@ -335,7 +335,7 @@ def as_recording(demo: Demo, camera: str, features: list[str], args: Arrays) -> 
             )
     if arrays:
         actions = join_arrays(demo.path, arrays, args.action_columns or ())
-        actions.values = actions.values[action_shift(demo.layout, args) :]
+        actions = by_position(actions, len(rows), action_shift(demo.layout, args))
     frames = np.arange(len(rows))
     return Recording(
         demo.path,
@@ -347,6 +347,8 @@ def as_recording(demo: Demo, camera: str, features: list[str], args: Arrays) -> 
         read_frames=partial(stores.read_rows, demo.path, key, rows.start, episode=demo.episode),
         skip_if_broken=True,
         action_names=actions.titles,
+        logged=actions.logged,
+        has_clock=bool(args.source_fps or demo.layout.fps),
     )
 
 
@@ -384,6 +386,8 @@ def read_arrays(args: Arrays) -> list[Recording]:
             recordings.append(as_recording(demo, camera, features, args))
             assumed.append(convention_of(demo.layout, is_encoded=len(demo.entries[demo.key(camera)].shape) < 3))
     recordings = as_upright_rgb(recordings, args, assumed)
+    if args.actions and recordings:
+        add_actions(recordings, args.actions, args)
     if {recording.split for recording in recordings} != {*SPLITS}:  # --episodes may leave one of them empty
         for recording in recordings:
             recording.split = None

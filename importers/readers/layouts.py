@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from importers.actions import END_FLAG, EPISODE, NOT_ACTIONS, OBSERVATION
+from importers.actions.choice import END_FLAG, EPISODE, NOT_ACTIONS, OBSERVATION
 from importers.files.stores import Entry, list_arrays
 
 ALOHA_FPS = 50  # a constant of its recorder, which the files do not store

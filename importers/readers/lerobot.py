@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import fnmatch
 import functools
 import itertools
 import json
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -19,12 +20,16 @@ from tqdm import tqdm
 
 from common import media
 from common.cli import UserError
-from importers.actions import CHOOSE, Actions, is_damaged, join_arrays
+from importers.actions import Actions, by_position, is_damaged, join_arrays
+from importers.actions.choice import CHOOSE, ChoiceError
 from importers.files.robots import choose_actions, choose_camera, decode_image, skipping
 from importers.files.stores import refuse_rlds
+from importers.readers import fingerprints, numbering
+from importers.readers.companions import add_actions
 from importers.readers.pixels import as_upright_rgb
 from importers.recordings import Recording, Settings
 
+MAX_TASKS = 10  # that are listed
 ORDER_COLUMNS = ("frame_index", "index", "timestamp")  # the first one that a table has orders an episode's rows
 
 
@@ -38,6 +43,8 @@ class Lerobot(Settings):
     """which camera, if there are several"""
     action: str = "action"
     """the features that hold the actions, joined by commas, or their common prefix; none imports only frames"""
+    task: tuple[str, ...] | None = None
+    """the tasks to import, by their text, with wildcards; None: all"""
 
 
 def fetch(folder: str, files: list[str]) -> Path:
@@ -101,11 +108,42 @@ def video_name(info: dict[str, Any], camera: str, entry: dict[str, Any]) -> str:
     chunk = entry["episode_index"] // info.get("chunks_size", 1000)
     # pandas stores a column of integers as floats if one value is missing.
     indices = {name: int(entry[name]) for name in ("chunk_index", "file_index") if name in entry}
-    return info["video_path"].format(**entry | indices | {"video_key": camera, "episode_chunk": chunk})
+    defaults = {"video_key": camera, "episode_chunk": chunk, "chunk_index": chunk}
+    if str(info["codebase_version"]) >= "v3":
+        del defaults["chunk_index"]  # its chunks count files, not episodes
+    try:
+        return info["video_path"].format(**defaults | entry | indices)
+    except KeyError as error:
+        raise ChoiceError(f"meta/info.json: no value for {error} in video_path, {info.get('video_path')}") from error
 
 
-def read_tables(root: Path, features: list[str], chosen: range) -> dict[int, list[pd.DataFrame]]:
-    """The rows of each episode, with the file and the row that they come from."""
+def task_of(entry: dict[str, Any]) -> str:
+    tasks = entry.get("tasks") or []
+    return tasks if isinstance(tasks, str) else "; ".join(sorted(map(str, tasks)))
+
+
+def of_tasks(listing: dict[int, dict[str, Any]], args: Lerobot) -> dict[int, dict[str, Any]]:
+    """The episodes of the tasks that --task selects. Prints the tasks, if there are several."""
+    counts = Counter(map(task_of, listing.values()))
+    listed = ", ".join(f"{task!r} ({count:,})" for task, count in counts.most_common(MAX_TASKS))
+    listed += f" and {len(counts) - MAX_TASKS:,} more" if len(counts) > MAX_TASKS else ""
+    chosen = set() if args.task else {*counts}
+    for wanted in args.task or ():
+        matching = {task for task in counts if task == wanted or fnmatch.fnmatchcase(task, wanted)}
+        if not matching:
+            raise UserError(f"--task {wanted}: {args.folder} has no such task, only {listed}")
+        chosen |= matching
+    if len(counts) > 1:
+        advice = f"--task takes {len(chosen):,}" if args.task else "some of each are held out, and --task selects some"
+        print(f"tasks, with their numbers of episodes: {listed}; {advice}")
+    return {number: entry for number, entry in listing.items() if task_of(entry) in chosen}
+
+
+def read_tables(root: Path, features: list[str], chosen: range, by_name: bool = False) -> dict[int, list[pd.DataFrame]]:
+    """The rows of each episode, with the file and the row that they come from.
+
+    by_name: whether a file's name tells its episode, rather than its episode_index.
+    """
     episodes = defaultdict(list)
     for path in sorted((root / "data").rglob("[!.]*.parquet")):
         with skipping(path), pq.ParquetFile(path) as file:
@@ -117,6 +155,8 @@ def read_tables(root: Path, features: list[str], chosen: range) -> dict[int, lis
             for name in scalars:
                 if table[name].dtype == object:  # lists of one number
                     table[name] = np.concatenate(table[name].tolist())
+            if by_name:
+                table["episode_index"] = numbering.number_in_name(path)
             for number, rows in table.assign(file=path, row=np.arange(len(table))).groupby("episode_index"):
                 if int(number) in chosen:
                     episodes[int(number)].append(rows)
@@ -208,21 +248,26 @@ def read_lerobot(args: Lerobot) -> list[Recording]:
     camera = choose_camera(args.folder, cameras, args.camera or (videos[0] if len(videos) == 1 else None))
     if len(cameras) > 1:
         print(f"camera: {camera}, of {', '.join(cameras)}")
-    features = choose_actions(args.folder, [name for name in info["features"] if name not in cameras], args.action)
-    listing = {number: entry for number, entry in read_listing(root, info, camera).items() if number in chosen}
+    others = [name for name in info["features"] if name not in cameras]
+    features = choose_actions(args.folder, others, "none" if args.actions else args.action)
+    everything = read_listing(root, info, camera)
+    listing = of_tasks({number: entry for number, entry in everything.items() if number in chosen}, args)
 
     files = [f"videos/*{camera}/*", f"images/*{camera}/*"]
-    if args.episodes and camera in videos:
+    if (args.episodes or args.task) and camera in videos:
         files = []
         for number, entry in listing.items():
             with skipping(root / "meta", f"episode {number}"):
                 files.append(video_name(info, camera, entry))
     fetch(args.folder, ["data/*", *files])
-    tables = read_tables(root, features, chosen)
+    has_all_videos = camera in videos and (Path(args.folder).is_dir() or not (args.episodes or args.task))
+    by_name = numbering.goes_by_names(root, {*everything}, camera if has_all_videos else None, chosen)
+    tables = read_tables(root, features, chosen, by_name)
 
-    frame_times = functools.lru_cache(4)(media.frame_times)  # in v3.0 a video holds many episodes
+    frame_checksums = functools.lru_cache(4)(media.frame_checksums)  # in v3.0 a video holds many episodes
     recordings = []
-    for number in tqdm([*listing, *sorted(tables.keys() - listing.keys())], "looking at episodes"):
+    lengths = {}  # of each episode: its rows, and the frames of its video
+    for number in tqdm([*listing, *sorted(tables.keys() - everything.keys())], "looking at episodes", disable=None):
         name = f"episode {number}"
         with skipping(root / "meta", name):
             if number not in listing:
@@ -230,9 +275,13 @@ def read_lerobot(args: Lerobot) -> list[Recording]:
             rows = ordered_rows(tables.pop(number, []))
             frames = np.arange(len(rows))
             read_frames = None
+            fingerprint = ""
             if camera in videos:
                 clip = root / video_name(info, camera, listing[number])
-                times = episode_times(clip, frame_times(clip), rows, listing[number], info["fps"])
+                stored, checksums = frame_checksums(clip)
+                lengths[number] = (len(rows), len(stored))
+                times = episode_times(clip, stored, rows, listing[number], info["fps"])
+                fingerprint = fingerprints.of_packets(checksums[np.searchsorted(stored, times)])
             else:
                 clip = rows["file"].iloc[0]
                 if not is_whole(rows, listing[number]):
@@ -240,6 +289,14 @@ def read_lerobot(args: Lerobot) -> list[Recording]:
                 times = frames / info["fps"]
                 read_frames = functools.partial(table_frames, root, camera, list(zip(rows["file"], rows["row"])))
             actions = named_actions(rows, features, args.action_columns or (), info["names"])
+            actions = by_position(actions, len(rows), args.action_shift or 0)
             recording = Recording(clip, name, times, frames, actions.values, action_names=actions.titles)
+            recording = replace(
+                recording, logged=actions.logged, fingerprint=fingerprint, task=task_of(listing[number])
+            )
             recordings.append(replace(recording, read_frames=read_frames, skip_if_broken=True))
-    return as_upright_rgb(recordings, args)
+    numbering.check_lengths(root, lengths)
+    recordings = as_upright_rgb(recordings, args)
+    if args.actions and recordings:
+        add_actions(recordings, args.actions, args)
+    return recordings

@@ -14,6 +14,7 @@ from tqdm import tqdm
 
 from common import media
 from common.cli import UserError
+from importers.readers import fingerprints
 from importers.recordings import Recording, Settings, decoded, without_broken
 
 Reader = Callable[[np.ndarray], Iterator[np.ndarray]]  # frames by their numbers
@@ -109,6 +110,17 @@ def depth_range(recordings: list[Recording]) -> tuple[float, float]:
     return FULL_16_BITS
 
 
+def range_to_apply(recordings: list[Recording], args: Settings) -> tuple[float, float]:
+    """For depth maps without --pixel-range: the range of the dataset that they join, or else their own."""
+    limits = args.inherited.get("depth_range") or depth_range(recordings)
+    if args.inherited and "depth_range" not in args.inherited and limits != FULL_16_BITS:
+        raise UserError(
+            f"{args.data_dir / args.name} did not record the range of its depth maps; add the --pixel-range that its "
+            "import printed, and prints again under another --name"
+        )
+    return limits
+
+
 def blank_problem(recording: Recording) -> str | None:
     """Decodes a recording until two pixels differ, which they usually do in its first frame."""
     color = None
@@ -138,17 +150,24 @@ def warn_of_hdr(videos: set[Path]) -> None:
 def as_upright_rgb(
     recordings: list[Recording], args: Settings, assumed: Sequence[Convention] | None = None
 ) -> list[Recording]:
-    """The recordings with frames that follow the flags, or else what is `assumed` of each; without blank ones."""
-    deep = []
+    """The recordings with frames that follow the flags, or else what is `assumed` of each; without blank ones.
+
+    Those that have no fingerprint yet get one.
+    """
+    deep = set()
     varied = set()  # the recordings whose first frame is enough to show that they are not blank
-    for place, recording in enumerate(tqdm(recordings, "looking at frames")):
+    for place, recording in enumerate(tqdm(recordings, "looking at frames", disable=None)):
+        if not recording.fingerprint:
+            recording.fingerprint = fingerprints.of_frames(stored_frames(recording), len(recording.frames))
         with contextlib.suppress(UserError):
             for first in stored_frames(recording)(recording.frames[:1]) if len(recording.frames) else ():
                 if is_depth(first):
-                    deep.append(place)
+                    deep.add(place)
                 elif first.ndim == 3 and first.shape[2] == 3 and not args.pixel_range and (first != first[0, 0]).any():
                     varied.add(recording.name)
-    pixel_range = args.pixel_range or (depth_range([recordings[place] for place in deep]) if deep else None)
+    pixel_range = args.pixel_range or (
+        range_to_apply([recordings[place] for place in sorted(deep)], args) if deep else None
+    )
     ranges = dict.fromkeys(range(len(recordings)) if args.pixel_range else deep, pixel_range)
 
     results = []
@@ -160,6 +179,7 @@ def as_upright_rgb(
         if recording.read_frames or convention != Convention():
             read_frames = partial(converted, recording.clip, stored_frames(recording), convention)
             recording = replace(recording, read_frames=read_frames, flip=convention.flip)
+            recording.depth_range = pixel_range if place in deep else None
         results.append(recording)
     for convention, count in conventions.items():
         print(f"frames of {count} recordings: {convention.describe()}")

@@ -2,9 +2,11 @@
 
 import io
 import json
+import zlib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from fractions import Fraction
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -17,7 +19,10 @@ import tyro
 from PIL import Image
 
 import import_data
+from common.data import Dataset
 from common.robot.action_columns import decode, from_meta
+from importers.dataset.export import write_tables
+from importers.dataset.sources import frame_sources
 
 T = 12
 CAMERA = "observation.images.top"
@@ -84,9 +89,18 @@ def write_video(
         file.mux(stream.encode())
 
 
+def marked(take: str, t: int) -> np.ndarray:
+    """Frame t, with a code in its bottom rows that tells this take from others."""
+    pixels = frame(t)
+    pixels[-2:, :, 2] = (40 + 120 * np.unpackbits(np.uint16([zlib.crc32(take.encode()) % 65536]).view("u1"))).repeat(4)
+    return pixels
+
+
 def write_videos(folder: Path, count: int = 2, suffix: str = ".mp4", **options: Any) -> Path:
+    """Takes that differ from each other, and from those in other folders."""
     for number in range(count):
-        write_video(folder / f"take{number}{suffix}", **options)
+        draw = partial(marked, f"{folder.parent.name}/{folder.name}/{number}")
+        write_video(folder / f"take{number}{suffix}", **{"draw": draw} | options)
     return folder
 
 
@@ -149,6 +163,16 @@ def write_lerobot(
     return root
 
 
+def write_depth_maps(folder: Path, far: int) -> Path:
+    """The left half is 600 mm away; the right one lies between 500 mm and `far`."""
+    for take, t in np.ndindex(2, 4):
+        depth = np.full((64, 64), 600, np.uint16)
+        depth[:, 32:] = np.linspace(500, far, 64)[:, None]
+        depth[take, 32 + t] = 550
+        Image.fromarray(depth).save(new(folder / f"take{take}/{t}.png"))
+    return folder
+
+
 def write_demos(path: Path, demos: list[dict], **attributes: str) -> Path:
     with h5py.File(new(path), "w") as file:
         file.create_group("data").attrs.update(attributes)
@@ -191,6 +215,25 @@ def decoded_actions(folder: Path) -> dict[str, list]:
         action = np.delete(file["action"][:], file["episode_start"][1:] - 1, axis=0)
     columns = from_meta(json.loads((folder / "meta.json").read_text()))
     return {name: values.tolist() for name, values in decode(columns, action).items()}
+
+
+def by_recording(folder: Path) -> dict[str, pd.DataFrame]:
+    """Each recording's transitions by their source frame: the split, and the actions in the source's units."""
+    parts = []
+    for split in ("train", "test"):
+        dataset = Dataset(folder.parent, folder.name, split)
+        source = frame_sources(folder, split)
+        actions = decode(from_meta(dataset.meta), dataset.load("action")) if dataset.meta["action_dim"] else {}
+        table = pd.DataFrame({"recording": source.recording, "split": split} | actions, source.frame)
+        parts.append(table.iloc[dataset.transitions])
+    return {name: rows.drop(columns="recording") for name, rows in pd.concat(parts).groupby("recording")}
+
+
+def export(folder: Path, target: Path) -> Path:
+    """Exports a dataset's true actions, as label_actions.py does the inferred ones."""
+    datasets = [Dataset(folder.parent, folder.name, split) for split in ("train", "test")]
+    write_tables(target, datasets, [dataset.load("action") for dataset in datasets])
+    return target
 
 
 def run(data_dir: Path, kind: str, source: Any, *flags: Any, name: str = "own") -> list[Episode]:

@@ -1,10 +1,25 @@
 """import_data.py --add: a dataset grows by recordings of any source, or stays as it was."""
 
 import json
+from functools import partial
 
 import numpy as np
 import pytest
-from import_inputs import ACTIONS, ALL, MASKS, T, new, run, write_lerobot, write_video, write_videos
+from import_inputs import (
+    ACTIONS,
+    ALL,
+    MASKS,
+    T,
+    assert_complete,
+    marked,
+    new,
+    run,
+    write_depth_maps,
+    write_lerobot,
+    write_video,
+    write_videos,
+)
+from PIL import Image
 
 from common.cli import UserError
 from common.data import Dataset
@@ -36,7 +51,7 @@ def test_videos_join_a_lerobot_dataset(tmp_path, capsys):
     before = files(tmp_path / "own")
     labelled = Dataset(tmp_path, "own", "train").labelled_transitions
     for take in range(3):
-        write_video(tmp_path / f"videos/take{take}.mp4", range(100, 100 + T))
+        write_video(tmp_path / f"videos/take{take}.mp4", range(100, 100 + T), draw=partial(marked, str(take)))
     with pytest.raises(UserError, match="--add adds other recordings"):
         run(tmp_path, "videos", tmp_path / "videos")
     episodes = run(tmp_path, "videos", tmp_path / "videos", "--add")
@@ -93,7 +108,7 @@ def test_a_folder_that_grew_adds_only_its_new_recordings(tmp_path, capsys):
     with pytest.raises(UserError, match="already holds these recordings"):
         run(tmp_path, "videos", tmp_path / "in", "--add")
     for take in (2, 3):
-        write_video(tmp_path / f"in/take{take}.mp4", rate=30)
+        write_video(tmp_path / f"in/take{take}.mp4", rate=30, draw=partial(marked, str(take)))
         run(tmp_path, "videos", tmp_path / "in", "--add")
     assert recordings(tmp_path / "own") == [f"take{take}.mp4" for take in range(4)]
     assert "the added frames are 0.0333 s apart" in capsys.readouterr().out
@@ -129,3 +144,51 @@ def test_later_masks_follow_the_flags_of_their_own_import(tmp_path):
     upright, flipped = np.unpackbits(masks[:, 2].numpy()).reshape(2, 32, 32)
     assert upright.any() and (upright != flipped).any() and (upright[::-1] == flipped).all()
     assert json.loads((tmp_path / "own/meta.json").read_text())["shards"] == {"train": 2, "test": 2}
+
+
+def test_flip_channels_and_shift_are_those_of_the_dataset(tmp_path):
+    def upside_down_bgr(take, t):
+        return marked(take, t)[::-1, ::-1, ::-1].copy()
+
+    for day in ("a", "b", "c"):
+        for take in range(2):
+            write_video(tmp_path / f"{day}/take{take}.mp4", draw=partial(upside_down_bgr, f"{day}{take}"))
+            np.save(new(tmp_path / f"states/take{take}.npy"), np.roll(ACTIONS, 1, axis=0))
+    states = ("--actions", tmp_path / "states")
+    run(tmp_path, "videos", tmp_path / "a", *states, "--flip", "both", "--channels", "bgr", "--action-shift", 1)
+    episodes = run(tmp_path, "videos", tmp_path / "b", *states, "--add")
+    assert_complete(episodes, 4)
+    assert all(abs(one.frames[0, 37, 14] - (220, 60, 40)).max() < 15 for one in episodes)
+    added = run(tmp_path, "videos", tmp_path / "c", "--add", "--flip", "none", "--channels", "rgb")[-1]
+    assert abs(added.frames[0, 26, 49] - (40, 60, 220)).max() < 15
+
+
+def test_a_gray_level_keeps_its_depth(tmp_path):
+    run(tmp_path, "videos", write_depth_maps(tmp_path / "near", 700))
+    episodes = run(tmp_path, "videos", write_depth_maps(tmp_path / "far", 1500), "--add")
+    assert [one.frames[0, 9, 9, 0] for one in episodes] == [128] * 4
+    assert run(tmp_path, "videos", write_videos(tmp_path / "colors"), "--add")[-1].numbers == ALL
+
+
+def write_images(folder, count):
+    for take, t in np.ndindex(2, count):
+        pixels = marked(f"{folder.name}{take}", t)
+        Image.fromarray(pixels).save(new(folder / f"take{take}/{1700000000 + t / 30:.3f}.png"))
+    return folder
+
+
+def test_the_datasets_rate_is_no_claim_about_images(tmp_path):
+    run(tmp_path, "videos", write_videos(tmp_path / "videos", rate=30), "--fps", 10)
+    images = write_images(tmp_path / "images", T)
+    with pytest.raises(UserError, match=r"take0: images store no frame rate; give it with --source-fps"):
+        run(tmp_path, "videos", images, "--add")
+    episodes = run(tmp_path, "videos", images, "--add", "--source-fps", 30)
+    assert [one.numbers for one in episodes] == [[0, 3, 6, 9]] * 4
+
+
+@pytest.mark.parametrize(("flags", "numbers"), [("--fps 10", [0, 1, 2, 3]), ("--fps 10 --source-fps 30", [0, 3])])
+def test_images_join_images_at_their_rate(tmp_path, capsys, flags, numbers):
+    run(tmp_path, "videos", write_images(tmp_path / "a", 4), *flags.split())
+    episodes = run(tmp_path, "videos", write_images(tmp_path / "b", 4), "--add")
+    assert [one.numbers for one in episodes] == [numbers] * 4
+    assert f"--source-fps {flags[-2:]}" in capsys.readouterr().out

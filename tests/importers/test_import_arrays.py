@@ -142,7 +142,7 @@ def test_each_episode_gets_its_own_rows(tmp_path):
         write(tmp_path / f"in/{split}/0.npz", {"obs": FRAMES, "ta": ids, "done": np.arange(T) == 4})
     with pytest.raises(UserError, match=r"holds no videos, but npz arrays; .* arrays \S+/in --name"):
         run(tmp_path, "videos", tmp_path / "in")
-    episodes = run(tmp_path, "arrays", tmp_path / "in")
+    episodes = run(tmp_path, "arrays", tmp_path / "in", "--copies", "keep")
     assert [(one.split, one.numbers) for one in episodes] == [
         (split, numbers) for split in ("train", "test") for numbers in (ALL[:5], ALL[5:])
     ]

@@ -71,7 +71,7 @@ def test_videos_gifs_and_folders_of_images(tmp_path: Path) -> None:
     (tmp_path / "in/turned13.mp4").write_bytes(turned)
     for name in (".DS_Store", "._clip10.mp4", "notes.txt", "folder11/._0.png"):
         (tmp_path / "in" / name).write_bytes(b"nothing")
-    run(tmp_path, "videos", tmp_path / "in")
+    run(tmp_path, "videos", tmp_path / "in", "--copies", "keep")
     episodes = found(tmp_path)
     lengths = {"clip9.MKV": 7, "clip10.mp4": 12, "clip12.gif": 3, "folder11": 11, "turned13.mp4": 12}
     assert {name: one["shown"] for (name, _), one in episodes.items()} == {

@@ -114,12 +114,12 @@ def set_cell(column: str, value: object) -> Callable[[Path], None]:
 def test_a_broken_lerobot_episode_is_left_out(tmp_path, capsys, options, file, damage):
     root = write_lerobot(tmp_path / "in", **options)
     damage(root / file)
-    assert_complete(run(tmp_path, "lerobot", root), 2)
+    assert_complete(run(tmp_path, "lerobot", root, "--copies", "keep"), 2)
     printed = capsys.readouterr().out
     assert "left out: episode 2: " in printed
     assert file in printed or "1 columns, the others 2" in printed
     (tmp_path / "own/test/00000.h5").unlink()
-    assert_complete(run(tmp_path, "lerobot", root), 2)
+    assert_complete(run(tmp_path, "lerobot", root, "--copies", "keep"), 2)
 
 
 def write_two_cameras(root: Path, version: str) -> Path:

@@ -70,7 +70,7 @@ def test_no_file_is_left_out_silently(tmp_path, capsys):
         write_video(tmp_path / "in" / name)
     write_video(tmp_path / "in/still.mp4", [0])
     (tmp_path / "in/take5.bag").touch()
-    assert numbers(tmp_path) == [ALL] * 3
+    assert numbers(tmp_path, "--copies", "keep") == [ALL] * 3
     printed = capsys.readouterr().out
     assert all(name in printed for name in ("thumbnail.png", "old/take4.mp4", "still.mp4", "take5.bag"))
     assert "take3" not in printed
