@@ -69,7 +69,7 @@ def make(
     else:
         recordings = [recording for recording in recordings if recording.name not in held]
     if not recordings:
-        raise UserError(f"{args.data_dir / args.name} already holds these recordings of {args.folder}")
+        raise identity.NothingNewError(f"{args.data_dir / args.name} already holds these recordings of {args.folder}")
     recordings = identity.without_copies(recordings, args)
     write_dataset(recordings, args, folder, {"folder": args.folder} | settings, SHARD_BYTES, fixed)
 

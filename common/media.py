@@ -191,16 +191,19 @@ def frame_times(clip: Path) -> np.ndarray:
 
 def frame_checksums(video: Path) -> tuple[np.ndarray, np.ndarray]:
     """The `frame_times` of a video, and a checksum of each frame as it is stored, uint32 (N,)."""
+
+    def stamp_of(packet: av.Packet) -> tuple[float, int]:
+        if packet.pts is None:
+            raise ValueError("its frames have no timestamps; convert it to mp4")
+        return float(packet.pts * stream.time_base), zlib.crc32(packet)
+
     with open_video(video) as (container, stream):
         packets = (packet for packet in container.demux(stream) if packet.size and not packet.is_discard)
-        stamps = [(packet.pts, zlib.crc32(packet)) for packet in packets]
-        if not stamps:
+        stamps = np.fromiter(map(stamp_of, packets), [("time", np.float64), ("checksum", np.uint32)])
+        if not len(stamps):
             raise ValueError("it has no frames")
-        if any(stamp is None for stamp, _ in stamps):
-            raise ValueError("its frames have no timestamps; convert it to mp4")
         stamps.sort()
-        times = np.array([float(stamp * stream.time_base) for stamp, _ in stamps])
-        return times, np.array([checksum for _, checksum in stamps], np.uint32)
+        return stamps["time"].copy(), stamps["checksum"].copy()
 
 
 def decode(clip: Path, start: float = 0) -> Iterator[tuple[float, Callable[[], np.ndarray]]]:

@@ -27,7 +27,7 @@ TIME_OF_DAY = re.compile(
     r"(?P<first>\d\d?):(?P<second>\d\d)(:(?P<third>\d\d))?(?:[.,]|:(?=\d{3}))?(?P<fraction>\d*)"
     r"\s*(?P<half>[ap]m)?\s*(?:utc|gmt)?(?:(?P<sign>[-+])(?P<hours>\d\d):?(?P<minutes>\d\d)?)?"
 )
-AMOUNT = re.compile(rf"(?P<number>{NUMBER.pattern})(?P<unit>{'|'.join(UNIT_WORDS.values())})?")
+AMOUNT = re.compile(rf"(?P<number>{NUMBER.pattern})\s*(?P<unit>{'|'.join(UNIT_WORDS.values())})?")  # as in 20 ms
 UNIX_TIME = 1e9  # no action is that large
 MIN_STALL = 0.25  # seconds
 BY_POSITION = "--time-column none matches rows to frames by position"
@@ -96,15 +96,16 @@ def read_clock(table: Table, column: int) -> Clock:
     """A column as a clock, with NaN in cells that hold no time."""
     title = table.titles[column] if table.titles else str(column)
     cells = [*table.column(column)]
-    amounts = [AMOUNT.fullmatch("".join(cell.split())) for cell in cells]  # such as 1200 ms
-    if not any(amounts):
+    first = next(filter(None, map(AMOUNT.fullmatch, cells)), None)
+    if not first:
         values, periods = np.array([*map(seconds_of_day, cells)]).T
         is_time = np.isfinite(values)
         if is_time.any():
             values[is_time] = np.unwrap(values[is_time], period=periods[is_time].min())
         return Clock(title, (column,), values, "s")
+    amounts = map(AMOUNT.fullmatch, cells)
     values = np.array([float(amount["number"].replace(",", ".")) if amount else np.nan for amount in amounts])
-    words = re.findall(r"[^\W\d_]+", next(filter(None, amounts))["unit"] or title.lower())
+    words = re.findall(r"[^\W\d_]+", first["unit"] or title.lower())
     units = (unit for unit, pattern in UNIT_WORDS.items() if words and re.fullmatch(pattern, words[-1]))
     return Clock(title, (column,), values, next(units, None))
 

@@ -12,7 +12,7 @@ from common.cli import read_json
 from common.media import naming
 from common.robot.sources import file_stem
 
-INDEX = "recordings.json"
+INDEX = "exported_recordings.json"
 FORMULA = re.compile(r"'*[-+=@\t\r]")  # how a cell begins that a spreadsheet evaluates; or one that is escaped
 
 

@@ -22,7 +22,7 @@ from common.cli import UserError, atomic_path, write_json
 from common.robot.action_columns import Column, from_meta
 from common.robot.sources import episode_lengths, file_stem, read_listing, source_file
 from importers.dataset import resume
-from importers.dataset.identity import Held
+from importers.dataset.identity import Held, NothingNewError
 from importers.dataset.sources import frame_sources, shard_paths
 from importers.recordings import SPLITS, Settings
 
@@ -148,7 +148,7 @@ def move_shards(part: Path, part_meta: Meta, targets: list[Path]) -> None:
 def is_repeated(entry: Meta, settings: Meta, inherited: Collection[str]) -> bool:
     """Whether an addition was made by the same command. An earlier version may have inherited fewer flags."""
     compared = settings.keys() - {*resume.SUMMARY} - {name for name in inherited if entry.get(name) is None}
-    return all(entry.get(name) == settings[name] for name in compared)
+    return not any(resume.is_changed(entry, name, settings[name]) for name in compared)
 
 
 def add(folder: Path, settings: Meta, make: Make, inherited: Collection[str] = ()) -> None:
@@ -160,8 +160,10 @@ def add(folder: Path, settings: Meta, make: Make, inherited: Collection[str] = (
     part = folder / ".adding"
     with locks.lock(folder / ".adding.lock", wait=True):
         meta = resume.read_meta(folder)
-        earlier = next((entry for entry in meta.get("added", []) if is_repeated(entry, settings, inherited)), None)
-        if earlier and all(path.exists() for path in places(folder, earlier)):
+        repeated = [entry for entry in meta.get("added", []) if is_repeated(entry, settings, inherited)]
+        earlier = next((entry for entry in repeated if not all(path.exists() for path in places(folder, entry))), None)
+        may_have_grown = not settings["files"] and settings.get("copies") != "keep"  # a dataset on the hub
+        if repeated and not earlier and not may_have_grown:
             print(f"{folder} already holds these recordings")
             return
         if not earlier and not resume.is_complete(folder, meta):
@@ -172,7 +174,13 @@ def add(folder: Path, settings: Meta, make: Make, inherited: Collection[str] = (
             raise UserError(f"{folder / 'episodes.csv'} does not list all episodes; import them again to add more")
 
         held = Held(folder, earlier["first_shards"] if earlier else meta["shards"])
-        part_meta = import_apart(part, settings, make, from_meta(meta), held)
+        try:
+            part_meta = import_apart(part, settings, make, from_meta(meta), held)
+        except NothingNewError as error:
+            if earlier or not repeated:
+                raise
+            print(error)
+            return
         entry = {name: value for name, value in part_meta.items() if name not in (*MAPPING, *resume.SUMMARY)}
         if earlier:
             if any(entry[name] != earlier[name] for name in entry.keys() & earlier.keys()):

@@ -24,6 +24,10 @@ THUMBNAIL = (16, 16)
 TOLERANCE = 2  # gray levels, by which versions of a decoder may differ
 
 
+class NothingNewError(UserError):
+    """A dataset holds all the recordings that were to be added."""
+
+
 @dataclass(frozen=True)
 class Stored:
     """An episode in a shard."""

@@ -16,6 +16,7 @@ from importers.files.folders import is_dataset
 SOURCES = ("folder", "masks", "actions")
 SUMMARY = ("files", "newest")  # of all sources together; datasets without fingerprints have only these
 MASK_SETTINGS = {"mask_labels", "masks_fingerprint"}
+FORMER = {"time_column": "none", "copies": "keep"}  # what imports did before these flags existed
 
 
 def read_meta(folder: Path) -> dict[str, Any]:
@@ -80,6 +81,11 @@ def describe_sources(settings: dict[str, Any], data_dir: Path) -> dict[str, Any]
     return description
 
 
+def is_changed(meta: Mapping[str, Any], name: str, value: Any) -> bool:
+    """Whether a setting differs from that of an earlier import."""
+    return meta[name] != value if name in meta else value not in (None, FORMER.get(name))
+
+
 def must_restart(folder: Path, meta: dict[str, Any], settings: dict[str, Any]) -> bool:
     """Whether the input was corrected since the import began. UserError if the change calls for a new dataset."""
     if not meta:
@@ -87,7 +93,7 @@ def must_restart(folder: Path, meta: dict[str, Any], settings: dict[str, Any]) -
     settings = json.loads(json.dumps(settings, default=str))  # as they are read back
     fingerprints = [f"{name}_fingerprint" for name in SOURCES]
     ignored = SUMMARY if "folder_fingerprint" in meta else fingerprints
-    different = [name for name, value in settings.items() if meta.get(name) != value]
+    different = [name for name, value in settings.items() if is_changed(meta, name, value)]
     changed = set(different) - set(ignored)
     if changed <= MASK_SETTINGS:  # the frames stay the same
         return bool(changed)

@@ -129,6 +129,17 @@ def test_robot_episodes_are_known_under_other_numbers_and_get_their_exports(tmp_
     assert all("mine" in table for table in by_recording(tmp_path / "again").values())
 
 
+def test_a_dataset_on_the_hub_that_has_grown(tmp_path, monkeypatch, capsys):
+    """The hub is a folder here."""
+    run(tmp_path, *write_day(tmp_path / "in", [0, 1])[:2])
+    for takes in ([2, 3], [2, 3, 4], [2, 3, 4]):
+        shutil.rmtree(tmp_path / "hub", ignore_errors=True)
+        write_robot(tmp_path / "hub", "images", takes)
+        monkeypatch.setattr("huggingface_hub.snapshot_download", lambda *args, **kwargs: tmp_path / "hub")
+        assert takes_of(run(tmp_path, "lerobot", "someone/robot", "--add")) == [0, 1, *takes]
+    assert capsys.readouterr().out.endswith("already holds these recordings of someone/robot\n")
+
+
 def test_a_lerobot_export_is_named_as_its_videos(tmp_path):
     run(tmp_path, *write_robot(tmp_path / "robot", "v2.1", [0, 1, 2]))
     exported = export(tmp_path / "own", tmp_path / "out")
@@ -144,7 +155,7 @@ def test_each_day_gets_its_own_export(tmp_path, has_index):
     run(tmp_path, *write_day(tmp_path / "day2", [2, 3]), "--add")
     exported = export(tmp_path / "own", tmp_path / "out")
     if not has_index:
-        (exported / "recordings.json").unlink(missing_ok=True)
+        (exported / "exported_recordings.json").unlink(missing_ok=True)
     for day in ("day1", "day2"):
         assert_own_actions(run(tmp_path, "videos", tmp_path / day, "--actions", exported, name=f"{day} again"))
 

@@ -32,6 +32,7 @@ COMMANDS = [
     "videos day1 --size 16 --name grown",
     f"{ADD} --name grown",
     "videos near --name depth",
+    "videos copied --actions lagging --size 16 --name former",
 ]
 IMPORT = """
 import sys, tyro, import_data
@@ -54,6 +55,10 @@ def release(tmp_path_factory) -> Path:
     write_videos(folder / "work/day1", 3)
     write_videos(folder / "work/day2")
     write_depth_maps(folder / "work/near", 700)
+    shutil.copy(folder / "work/day1/take0.mp4", write_videos(folder / "work/copied") / "take2.mp4")
+    shutil.copy(folder / "work/day1/take0.mp4", folder / "work/copied/take3.mp4")
+    lagging = np.c_[np.arange(len(ACTIONS)) / 7, ACTIONS]
+    np.savetxt(new(folder / "work/lagging/take0.csv"), lagging, "%g", ",", header="time,x,y", comments="")
     for take in range(3):
         np.save(new(folder / f"work/actions/take{take}.npy"), ACTIONS + take)
     python(folder, folder / "work", "-c", IMPORT, *COMMANDS)
@@ -80,6 +85,16 @@ def test_their_commands_change_nothing(data):
     (data / "grown/test/00001.h5").unlink()
     run(data, *ADD.split(), name="grown")
     assert all(path.read_bytes() == before[path] for path in [data / "grown/meta.json", *data.glob("grown/*/*.h5")])
+
+
+def test_flags_read_copies_and_logs_as_they_were(data):
+    before = {path: path.read_bytes() for path in [data / "former/meta.json", *data.glob("former/*/*.h5")]}
+    (data / "former/train/00000.h5").unlink()
+    words = "videos copied --actions lagging --size 16".split()
+    with pytest.raises(SystemExit, match="--time-column none matches rows to frames by position"):
+        run(data, *words, name="former")
+    run(data, *words, "--time-column", "none", "--copies", "keep", name="former")
+    assert {path: path.read_bytes() for path in before} == before
 
 
 @pytest.mark.parametrize("has_frame_numbers", [True, False], ids=["6f4c371", "as before 0.5.0"])
