@@ -24,9 +24,10 @@ from common import evaluation
 from common.cli import UserError, read_json, start_script, write_json
 from common.data import Dataset
 from common.device import describe, get_device
+from common.robot.aligned import Aligned
 from common.run import format_metrics, origin, without_nan
 from common.tasks import get_task
-from trained.control import dataset_meta, finished_budget, history_of, load_policy
+from trained.control import dataset_meta, finished_budget, history_of, load_policy, scene_of
 
 
 @dataclass
@@ -134,6 +135,8 @@ def main(args: Args) -> dict[str, Any]:
             if getattr(args, name) is not getattr(Args, name):
                 flag = f"--{name.replace('_', '-')}"
                 raise UserError(f"{flag}: {test_set.folder.parent} holds recordings, and has no simulator to roll out")
+        if run_args.get("align") and (scene := scene_of(act)):
+            test_set = Aligned(test_set, scene)
         options = SimpleNamespace(history=history_of(run_args))
         settings = {"test_episodes": len(test_set.labelled_episodes)}
     else:

@@ -5,7 +5,8 @@
 
 Stage 1: keypoints of a single frame learn to predict where the agent is and will be, for which they must find the
 object and the goal. Runs with the same dataset, masks and seed share them. Stage 2: an MLP on the keypoints clones the
-actions of label_actions.py. The policy needs no masks. It assumes a fixed camera and steady light.
+actions of label_actions.py. The policy needs no masks. It assumes a fixed camera: recordings are first aligned with
+one scene, and their pauses are left out.
 
 Controls: --actions true clones all true actions, and --labelled-only the labelled episodes alone.
 """
@@ -39,7 +40,7 @@ from common.data import Batch, Dataset, ahead, open_split
 from common.device import get_device
 from common.locks import lock
 from common.masks import unpack_masks
-from common.robot import labels, pose
+from common.robot import action_offset, aligned, labels, pauses, pose, scene
 from common.robot.pose import COLORS, LEVELS
 from common.run import Run, read_checkpoint, read_metrics, seed_update
 from common.run.saved_script import code_of
@@ -62,6 +63,10 @@ class Args:
     """the --name of label_actions.py; true: all true actions, as a control"""
     labelled_only: bool = False
     """control: clone only the labelled transitions of --actions, on the same keypoints"""
+    align: bool = field(default=True, kw_only=True)
+    """recordings: undo small moves of the camera and changes of the light"""
+    keep_pauses: bool = field(default=False, kw_only=True)
+    """recordings: also clone the steps in which the agent waits"""
     keypoints_count: int = 32
     """number of keypoints"""
     keypoints_pixels: int = 384
@@ -321,16 +326,25 @@ MOTION_OFFSETS = (4, 8, 16)
 TARGET_DIM = POSE_DIM * (2 + len(MOTION_OFFSETS))
 
 
-def pose_targets(dataset: Dataset, device: torch.device) -> Tensor:
-    """What the keypoints predict (T, TARGET_DIM): the pose now and at the episode's end, and its next changes."""
-    code = pose.PoseCode(dataset, [1 / 16], 32, device)(dataset)[0]
-    # Slow feature analysis: the directions that change most smoothly hold the pose, the others the masks' flicker.
+def pose_code(dataset: Dataset, device: torch.device) -> np.ndarray:
+    return pose.PoseCode(dataset, [1 / 16], 32, device)(dataset)[0]
+
+
+def slow_features(dataset: Dataset, code: np.ndarray) -> np.ndarray:
+    """The directions (T, POSE_DIM) that change most smoothly. They hold the pose, and the others the masks' flicker."""
     before, now, after = code[pose.shifted(dataset, dataset.some(100_000), (-1, 0, 1))].swapaxes(0, 1)
     spread, flicker = np.cov(now.T), np.cov((before - 2 * now + after).T)
     directions = scipy.linalg.eigh(spread, flicker + 1e-6 * spread[0, 0] * np.eye(len(spread)))[1][:, -POSE_DIM:]
-    code = torch.from_numpy(code @ directions).float()
+    return code @ directions
 
-    later = pose.shifted(dataset, np.arange(len(code)), (len(code), *MOTION_OFFSETS))
+
+def pose_targets(
+    dataset: Dataset, device: torch.device, poses: np.ndarray | None = None, is_paused: np.ndarray | None = None
+) -> Tensor:
+    """What the keypoints predict (T, TARGET_DIM): the pose now and at the episode's end, and its next changes."""
+    code = torch.from_numpy(slow_features(dataset, pose_code(dataset, device)) if poses is None else poses).float()
+    is_paused = np.zeros(len(code), bool) if is_paused is None else is_paused
+    later = pauses.later(dataset, is_paused, (len(code), *MOTION_OFFSETS))
     final, *soon = code[later].unbind(1)
     parts = []
     for part in (torch.cat([code, final], dim=1), *(each - code for each in soon)):
@@ -385,17 +399,20 @@ def jitter(points: Tensor, dataset: Dataset, count: int) -> Tensor:
     return now - (before + after) / 2
 
 
-def without_detours(dataset: Dataset, t: np.ndarray, max_length: float | None) -> np.ndarray:
+def without_detours(
+    dataset: Dataset, t: np.ndarray, max_length: float | None, is_paused: np.ndarray | None = None
+) -> np.ndarray:
     """The transitions t, less the middle of long episodes: there the agent stalls or retries, and so would a policy.
 
     Their ends stay, since they show placements that short episodes lack. The longest may never have reached the goal,
-    so only their start counts.
+    so only their start counts. Pauses add nothing to an episode's length.
     """
     if max_length is None:
         return t
-    lengths = np.diff(dataset.episode_start)
+    clock = np.arange(dataset.episode_start[-1] + 1) if is_paused is None else pauses.clock(is_paused)
+    lengths = np.diff(clock[dataset.episode_start])
     median, episode = np.median(lengths), dataset.episode_of(t)
-    length, step = lengths[episode], t - dataset.episode_start[episode]
+    length, step = lengths[episode], clock[t] - clock[dataset.episode_start[episode]]
     is_start = step < median / 3
     is_end = (length - step < median / 3) & (length < lengths.max())
     return t[(length <= max_length * median) | is_start | is_end]
@@ -470,17 +487,32 @@ def locate(keypoints: Keypoints, dataset: Dataset, t: np.ndarray) -> Tensor:
 
 def shared_path(args: Args, train_set: Dataset) -> Path:
     """The file in which runs share keypoints. Its name changes with all that they depend on, the code included."""
-    flags = {name: value for name, value in vars(args).items() if name.startswith("keypoints_") or name == "seed"}
+    flags = {
+        name: value for name, value in vars(args).items() if name.startswith(("keypoints_", "seed", "align", "keep_"))
+    }
     meta = {name: value for name, value in train_set.meta.items() if not name.endswith(" actions")}
-    code = [code_of(Path(file)) for file in (__file__, pose.__file__)]
+    files = [__file__, pose.__file__, scene.__file__, aligned.__file__, pauses.__file__]
+    code = [code_of(Path(file)) for file in files]
     content = [labels.checksums(train_set, shard) for shard in range(len(train_set.shards))]
     digest = hashlib.sha256(repr([flags, meta, train_set.render, args.mask_source, code, content]).encode())
     return args.runs_dir / "keypoints" / args.env / f"{digest.hexdigest()[:16]}.pt"
 
 
-def train_keypoints(run: Run, args: Args, keypoints: Keypoints, head: nn.Module, train_set: Dataset) -> Tensor:
+def train_keypoints(
+    run: Run,
+    args: Args,
+    keypoints: Keypoints,
+    head: nn.Module,
+    train_set: Dataset,
+    poses: np.ndarray | None = None,
+    is_paused: np.ndarray | None = None,
+) -> Tensor:
     """Trains the keypoints, unless another run has. Returns them for every train frame, (T, 2 K)."""
-    targets = functools.cache(partial(pose_targets, train_set, keypoints.dither.device))  # only if there is training
+    # A function, since the targets are needed only if there is training.
+    targets = functools.cache(partial(pose_targets, train_set, keypoints.dither.device, poses, is_paused))
+    transitions = (
+        train_set.transitions if is_paused is None else train_set.transitions[~is_paused[train_set.transitions]]
+    )
 
     def load(t: np.ndarray) -> Batch:
         masks = unpack_masks(train_set.read("masks", t[:, None]), keypoints.size)[:, 0, 0]
@@ -497,7 +529,7 @@ def train_keypoints(run: Run, args: Args, keypoints: Keypoints, head: nn.Module,
                 keypoints.saliency.load_state_dict(Saliency(keypoints.size).fit(train_set).state_dict())
         model = nn.ModuleList([keypoints, head])
         loss = partial(keypoints_loss, keypoints, head, args=args)
-        train(run, args, "keypoints", model, loss, load, train_set.transitions)
+        train(run, args, "keypoints", model, loss, load, transitions)
 
         stage = read_checkpoint(run.dir / "keypoints.pt")
         # A run that began by itself has other weights, if its device rounds differently.
@@ -535,6 +567,41 @@ def draw_keypoints(path: Path, keypoints: Keypoints, test_set: Dataset) -> None:
     pictures.save(figure, path)
 
 
+def choose_cloned(
+    args: Args, dataset: Dataset, actions: np.ndarray, labelled: np.ndarray, is_paused: np.ndarray | None
+) -> np.ndarray:
+    """The transitions that the policy clones. Prints what is left out."""
+    t = labelled if args.labelled_only else np.flatnonzero(np.isfinite(actions).all(1))
+    if is_paused is not None:
+        switches = actions[:, [*labels.switches(dataset, actions[t])]]
+        is_kept = pauses.worth_cloning(dataset, is_paused, switches, args.policy_switch_delay + 2)[t]
+        if not is_kept.any():
+            raise UserError(f"{dataset.folder}: the agent waits in all steps that have actions; add --keep-pauses")
+        if left_out := len(t) - is_kept.sum():
+            print(f"Not cloning {left_out:,} transitions in which the agent waits; --keep-pauses keeps them")
+        t = t[is_kept]
+    cloned = without_detours(dataset, t, args.policy_max_length, is_paused)
+    if left_out := len(t) - len(cloned):
+        print(f"Not cloning {left_out:,} transitions of long episodes; --policy-max-length None keeps them", flush=True)
+    return cloned
+
+
+def explain(folder: Path) -> None:
+    """What a user needs after a run on recordings, where no simulator tells whether the policy works."""
+    print(
+        "open_loop is the policy's action error on held-out recordings: 0 is perfect, and 1 is the mean action's.\n"
+        "open_loop_previous_action is that of repeating the last true action, which is hard to beat on smooth motion.\n"
+        "Neither is a success rate: a policy's errors add up once it drives, so only the robot can tell.\n"
+        f"Open {folder / 'keypoints.png'}: keypoints should lie on the agent, the objects and the goal.\n"
+        "To run the policy, at the dataset's frame rate:\n"
+        "    from trained.control import Controller\n"
+        f"    controller = Controller({str(folder)!r})\n"
+        "    controller.reset()  # at the start of each episode\n"
+        "    action = controller(frame)  # uint8 RGB; a value for each of controller.columns\n"
+        f"    controller.match  # stop below {scene.MIN_MATCH}: the frame does not show the scene of the recordings"
+    )
+
+
 def main(args: Args) -> None:
     device = get_device(args.device)
     train_set, test_set = open_split(args, "train", ["frames", "masks"]), open_split(args, "test", ["frames"])
@@ -545,6 +612,16 @@ def main(args: Args) -> None:
         return
     evaluation.check(train_set, test_set, args)
 
+    poses = is_paused = None
+    if is_recorded := train_set.render == "video":
+        if args.align:
+            train_set, test_set = aligned.align(train_set, test_set)
+        code = pose_code(train_set, device)
+        poses = slow_features(train_set, code)
+        is_paused = None if args.keep_pauses else pauses.find(train_set, poses)
+        notes = [*aligned.describe([train_set, test_set]), action_offset.describe(train_set, code, labelled)]
+        print(*notes, sep="\n", flush=True)
+
     # All networks begin here: later, their random numbers would depend on what a resumed run has left to do.
     torch.manual_seed(args.seed)
     policy = Policy(args, train_set.image_size, actions.shape[1]).to(device)
@@ -552,16 +629,13 @@ def main(args: Args) -> None:
     head = nn.Sequential(nn.BatchNorm1d(inputs), mlp(inputs, 128, TARGET_DIM)).to(device)
 
     # Stage 1: keypoints, from video and masks alone.
-    points = train_keypoints(run, args, policy.keypoints, head, train_set)
+    points = train_keypoints(run, args, policy.keypoints, head, train_set, poses, is_paused)
     draw_keypoints(run.dir / "keypoints.png", policy.keypoints, test_set)
     if is_meta_world(args.env) and "state" in train_set.shards[0]:
         run.once("keypoints", partial(state_probe, policy.keypoints, points, train_set, test_set))
 
     # Stage 2: behavior cloning on the keypoints; then the policy acts on held-out backgrounds.
-    available = labelled if args.labelled_only else np.flatnonzero(np.isfinite(actions).all(1))
-    cloned = without_detours(train_set, available, args.policy_max_length)
-    if left_out := len(available) - len(cloned):
-        print(f"Not cloning {left_out:,} transitions of long episodes; --policy-max-length None keeps them", flush=True)
+    cloned = choose_cloned(args, train_set, actions, labelled, is_paused)
     earlier = pose.shifted(train_set, cloned, [-args.policy_switch_delay])[:, 0]
     actions = actions.copy()
     for dimension in labels.switches(train_set, actions[cloned]):
@@ -577,6 +651,11 @@ def main(args: Args) -> None:
     run.evaluate(len(labelled), partial(evaluation.rollout, policy, test_set, args, device))
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
     run.close()
+    if is_recorded:
+        explain(run.dir)
+        for note in notes:
+            if note.startswith("warning"):  # training has scrolled them out of sight
+                print(note)
 
 
 if __name__ == "__main__":

@@ -7,6 +7,8 @@
 Kernel ridge regression maps the agent's motion around a frame to its action. The motion is read from the pose code,
 the principal components of the masked, blurred frame, which assumes a fixed camera. With --latents it is read from a
 trained run's latent actions. Cross-validation over the labelled episodes chooses blur, offsets and ridge penalty.
+
+Recordings are first aligned with one scene, in geometry and color. Those for which that fails are named.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from __future__ import annotations
 import hashlib
 import itertools
 from collections.abc import Callable
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -34,7 +36,7 @@ from common.cli import UserError, read_json, start_script, write_json
 from common.data import Dataset, open_split
 from common.device import get_device
 from common.evaluation import outputs
-from common.robot import action_columns, labels, pose
+from common.robot import action_columns, action_offset, aligned, labels, pose
 from common.robot.labels import FOLDS, choose_labelled, nmse, snap
 from importers.dataset.export import export
 from trained.control import dataset_meta
@@ -78,6 +80,8 @@ class Args:
     """gt: the simulator's masks; sam or others: of make_masks.py; None: those of --latents, or gt"""
     export: Path | None = None
     """folder for a CSV file of each recording's actions, in the source's units"""
+    align: bool = field(default=True, kw_only=True)
+    """recordings: undo small moves of the camera and changes of the light"""
     distractors: bool = True
     """read the distractor render; --no-distractors takes the clean one, as does --latents of a run on that"""
     data_dir: Path = Path("data")
@@ -272,6 +276,9 @@ def label(
     labels.write(test_set, args.name, inferred, labelled[:0])
     draw_actions(labels.settings_path(train_set, args.name).with_suffix(".png"), train_set, sample, predicted)
     variance = actions[labelled].var(0, dtype=np.float64).mean()
+    notes = aligned.describe([train_set, test_set])
+    if features.blur is not None:  # latent actions tell no pose
+        notes.append(action_offset.describe(train_set, codes[features.blur], labelled))
     return {
         "labels": len(labelled),
         "episodes": len(np.unique(train_set.episode_of(labelled))),
@@ -281,6 +288,7 @@ def label(
         "cross_validation_nmse": nmse(predicted, actions[sample], variance),
         "test_nmse": nmse(inferred, test_set.rows["action"][test_set.transitions], variance),
         "columns": column_errors(train_set, predicted, actions[sample]),
+        "notes": notes,
     }
 
 
@@ -288,11 +296,14 @@ def report(path: Path) -> None:
     """Prints what `label` returned."""
     quality = read_json(path)
     errors = pd.DataFrame(quality.pop("columns")).T.infer_objects()
+    notes = quality.pop("notes", [])
     for name, value in quality.items():
         if name.endswith("nmse"):
             quality[name] = "not measured" if value is None else f"{value:.3f}"
     print(", ".join(f"{name} {value}" for name, value in quality.items() if value is not None))
     print(f"Errors on labelled transitions that the fit did not see:\n{errors.to_string(float_format='%.3g')}")
+    for note in notes:
+        print(note)
 
 
 def main(args: Args) -> None:
@@ -317,6 +328,7 @@ def main(args: Args) -> None:
 
     settings = {name: asdict(args)[name] for name in ("seed", "mask_source", "distractors")}
     settings |= {name: value for name, value in train_set.meta.items() if name.endswith(" masks")}
+    settings |= {} if args.align else {"align": False}  # earlier actions lack the setting
     labels.claim(train_set, args.name, settings | {"num_labels": len(labelled), "latents_sha256": source})
     path = labels.settings_path(train_set, args.name).with_suffix(".quality.json")
     files = [path, *labels.files(train_set, args.name), *labels.files(test_set, args.name)]
@@ -328,6 +340,8 @@ def main(args: Args) -> None:
     if not all(file.exists() for file in files):
         path.unlink(missing_ok=True)
         print(f"{train_set.folder.parent}: inferring actions from {len(labelled):,} labels", flush=True)
+        if args.align:
+            train_set, test_set = aligned.align(train_set, test_set)
         coder = latent_coder(latent_actions, train_set) if args.latents else pose_coder(train_set, device)
         write_json(path, label(args, train_set, test_set, coder, labelled))
     report(path)

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 from unittest import mock
 
 import av
+import desk
 import numpy as np
 import pandas as pd
 import planted
@@ -19,9 +20,11 @@ import torch
 import tyro
 from sklearn.linear_model import LinearRegression
 
+import evaluate
 import keypoint_policy
 import label_actions
 from benchmarks import demo, ten_episodes
+from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json, write_arrays
 from common.data import Dataset, open_arrays
 from common.evaluation import episode_seed
@@ -209,7 +212,7 @@ def cloned(first, tmp_path, monkeypatch):
     monkeypatch.setattr(keypoint_policy, "train_keypoints", lambda *args, **options: points)
     with mock.patch.object(keypoint_policy, "train", side_effect=KeyboardInterrupt) as train:
         with pytest.raises(KeyboardInterrupt):
-            keypoint_policy.main(replace(args, actions="true"))
+            keypoint_policy.main(replace(args, actions="true", keep_pauses=True))
     *_, load, t = train.call_args.args
     batch = load(t)
     return SimpleNamespace(t=t, action=batch["action"].numpy(), true=action[t], noise=batch["points"] - points[t])
@@ -227,6 +230,39 @@ def test_the_policy_gets_twice_the_jitter_of_each_keypoint_as_noise(cloned):
 
 def test_the_policy_does_not_clone_detours(cloned):
     assert cloned.t[cloned.t >= 1067].tolist() == [1067, 1068, 1069, 1070]
+
+
+def test_recordings_are_aligned_and_their_pauses_are_left_out(tmp_path, capsys):
+    rng = np.random.default_rng(0)
+    line = np.linspace(-0.9, 0.9, 12)[:, None]
+    paths = [
+        (line * (1, slope)).repeat([1 + wait, *[1] * 11], axis=0) for slope, wait in zip(line[::2, 0], [4, 30] * 3)
+    ]
+    changes = [None, None, None, None, *(Change(KINDS, rng) for _ in range(2))]
+    episodes = [desk.episode(path, rng, change) for path, change in zip(paths, changes)]
+    sizes = {"keypoints_count": 4, "keypoints_pixels": 32, "keypoints_updates": 2, "policy_updates": 2}
+    args = keypoint_policy.Args("desk", actions="true", data_dir=tmp_path, runs_dir=tmp_path, variant="v", **sizes)
+    desk.write(tmp_path, episodes, episodes[-1:])
+    with mock.patch.object(keypoint_policy, "train", wraps=keypoint_policy.train) as train:
+        keypoint_policy.main(args)
+    (*_, load, seen), (*_, cloned) = (call.args for call in train.call_args_list)
+    moves = np.concatenate([np.append(np.diff(path[:, 0]) > 0, False) for path in paths])
+    for t in (seen, cloned):
+        assert moves[t].all() and len(t) > 0.75 * moves.sum()
+    assert np.median(np.abs(load(seen[-1:])["frames"][0].numpy() - desk.surface().astype(int))[28:56, 8:56]) <= 3
+    output = capsys.readouterr().out
+    assert " transitions in which the agent waits" in output
+    assert f"Controller('{folder_of(args)}')" in output and "keypoints.png" in output and "success rate" in output
+
+    result = read_json(folder_of(args) / "result.json")["policy-168"]
+    with mock.patch.object(evaluate.evaluation, "open_loop", wraps=evaluate.evaluation.open_loop) as open_loop:
+        assert evaluate.main(evaluate.Args(folder_of(args))) == pytest.approx(result, rel=0.1)
+    assert open_loop.call_args.args[1].cameras[0].warp is not None
+
+    with mock.patch.object(keypoint_policy, "train", wraps=keypoint_policy.train) as train:
+        keypoint_policy.main(replace(args, variant="all", keep_pauses=True, align=False, policy_max_length=None))
+    assert len(train.call_args.args[-1]) == 168
+    assert Controller(folder_of(replace(args, variant="all")))(episodes[0]["video/observation"][0]).shape == (2,)
 
 
 def test_a_resumed_run_without_true_actions_ends_with_the_same_bits(first, tmp_path, monkeypatch):

@@ -196,7 +196,7 @@ def test_a_program_may_have_a_compat_of_its_own(tmp_path):
 def test_imports_change_nothing_in_the_process(tmp_path):
     program = f"""
 import importlib, os, resource, signal, sys
-import matplotlib, sklearn, torch, torchvision  # they set variables of their own
+import cv2, matplotlib, sklearn, torch, torchvision  # they set variables of their own
 
 def state():
     settings = signal.getsignal(signal.SIGINT), matplotlib.get_backend(), torch.get_float32_matmul_precision()

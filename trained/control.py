@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,6 +15,7 @@ from torch import Tensor
 from common.cli import UserError, read_json
 from common.device import choose_device
 from common.robot import action_columns
+from common.robot.scene import MIN_MATCH, Scene, Tracker
 from common.robot.sources import dataset_frame
 from trained.global_state import keep_global_state
 from trained.inference import STACK
@@ -25,6 +27,10 @@ class Controller:
 
     num_labels: the label budget whose policy is used; None: the largest finished one.
     channels: the order of the colors in the frames that it gets, whichever the recordings had. OpenCV's is bgr.
+    align: undo small moves of the camera and changes of the light; None: as the run did. Keypoint policies only.
+
+    `match` tells how well the last frame shows the scene that the policy knows, from 0 to 1. Below MIN_MATCH its action
+    means little. It is None where frames are not aligned.
     """
 
     @keep_global_state()
@@ -35,6 +41,7 @@ class Controller:
         *,
         num_labels: int | None = None,
         channels: Literal["rgb", "bgr"] = "rgb",
+        align: bool | None = None,
     ) -> None:
         if channels not in ("rgb", "bgr"):
             raise UserError(f"channels={channels!r}: take 'rgb' or 'bgr'")
@@ -43,7 +50,14 @@ class Controller:
         self.meta = dataset_meta(folder)
         self.device = choose_device(device)
         self._act = load_policy(folder, self.meta, self.device, num_labels)
-        self.history = history_of(read_json(folder / "result.json")["args"])
+        run_args = read_json(folder / "result.json")["args"]
+        self.history = history_of(run_args)
+        scene = scene_of(self._act) if (run_args.get("align", True) if align is None else align) else None
+        if align and not scene:
+            raise UserError(f"align=True: {folder} knows no still scene; only keypoint policies before one do")
+        self._tracker = Tracker(scene) if scene else None
+        self._has_warned = False
+        self.match: float | None = None
         self._columns = action_columns.from_meta(self.meta)
         self.columns = [column.name for column in self._columns]
         self._frames: list[np.ndarray] = []
@@ -51,11 +65,23 @@ class Controller:
     def reset(self) -> None:
         """Forgets the frames so far. Call it when an episode begins."""
         self._frames = []
+        if self._tracker:
+            self._tracker.reset()
 
     @torch.no_grad()
     def __call__(self, frame: np.ndarray) -> np.ndarray:
         """A frame, uint8 (H, W, 3) of any size, to a value for each of `columns`; objects if some are words."""
         frame = dataset_frame(frame, self.meta | {"channels": self.channels}).copy()  # a camera may reuse its buffer
+        if self._tracker:
+            frame = self._tracker(frame)
+            self.match = self._tracker.match
+            if self.match < MIN_MATCH and not self._has_warned:
+                self._has_warned = True
+                warnings.warn(
+                    f"the frame does not show the scene that the policy was trained on (match {self.match:.2f}, needs "
+                    f"{MIN_MATCH}); check the camera's position and aspect ratio, the light, and RGB against BGR",
+                    stacklevel=3,
+                )
         self._frames = [*self._frames[1:], frame] if self._frames else [frame] * self.history
         stored = self._act(torch.from_numpy(np.stack(self._frames)[None]).to(self.device))
         values = action_columns.decode(self._columns, stored.clamp(-1, 1).cpu().numpy()).values()
@@ -67,6 +93,21 @@ def dataset_meta(folder: Path) -> dict[str, Any]:
     """The meta.json of a run's dataset, as it was when the run began."""
     settings = read_json(folder / "args.json")
     return {name.removeprefix("data."): value for name, value in settings.items() if name.startswith("data.")}
+
+
+def scene_of(policy: object) -> Scene | None:
+    """The still scene that a keypoint policy's saliency holds. None for other policies, and if nothing stands still."""
+    saliency: Any = getattr(getattr(policy, "keypoints", None), "saliency", None)
+    if not hasattr(saliency, "still_color"):
+        return None
+    is_still = ~saliency.has_video
+    is_exact = not saliency.noise
+    if (
+        is_exact
+    ):  # where the agent mostly rests, the scene has its color: one that moves, and is too common to weigh much
+        is_still &= (saliency.foreground[saliency.still] < 0.5) | (saliency.weight[saliency.still] > 0.02)
+    scene = Scene(saliency.still_color.cpu().numpy(), is_still.cpu().numpy(), is_exact)
+    return scene if len(scene.pixels) > 0.05 * scene.size**2 else None
 
 
 def history_of(run_args: dict[str, Any]) -> int:

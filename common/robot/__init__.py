@@ -1,1 +1,1 @@
-"""What only our additions need: action columns, inferred actions, codes of the pose, and a frame's source."""
+"""What only our additions need: action columns, inferred actions, pose codes, a frame's source, alignment, pauses."""

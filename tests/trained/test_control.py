@@ -4,7 +4,9 @@ import os
 import shutil
 import subprocess
 import sys
+import warnings
 
+import cv2
 import numpy as np
 import pandas as pd
 import pytest
@@ -15,7 +17,8 @@ from checkout import ROOT
 
 import make_dataset
 from baselines.supervised import Policy
-from benchmarks import recordings
+from benchmarks import latency, recordings, robustness
+from benchmarks.changes import Change
 from common.cli import UserError, read_json, write_json
 from common.data import Dataset
 from trained import control, inference
@@ -174,3 +177,46 @@ for precision in ("none", "tf32"):
     assert settings() == before
 """
     subprocess.run([sys.executable, "-c", program], check=True, env=os.environ | {"PYTHONPATH": str(ROOT)})
+
+
+@pytest.fixture(scope="module")
+def shipped(tmp_path_factory):
+    """The folder of the shipped push policy, and frames of an episode that it played."""
+    folder = robustness.shipped_run(tmp_path_factory.mktemp("shipped"))
+    return folder, latency.demonstration(Controller(folder, align=False))[::6]
+
+
+def test_a_released_policy_acts_as_before_on_unchanged_frames(shipped):
+    folder, frames = shipped
+    aligning, plain = Controller(folder), Controller(folder, align=False)
+    np.testing.assert_array_equal(*([controller(frame) for frame in frames] for controller in (aligning, plain)))
+    assert aligning.match > 0.9 and plain.match is None
+
+
+@pytest.mark.parametrize("kinds", [("gain", "drift"), ("shift", "turn", "zoom")], ids="+".join)
+def test_its_actions_survive_other_light_and_a_bump(shipped, kinds):
+    folder, frames = shipped
+    change = Change(kinds, np.random.default_rng(0))
+    seen = [change(frame, 6 * step, cv2.INTER_NEAREST) for step, frame in enumerate(frames)]
+    expected, aligned, plain = (
+        np.stack([*map(Controller(folder, align=align), episode)])
+        for align, episode in ((False, frames), (True, seen), (False, seen))
+    )
+    assert np.abs(aligned - expected).mean() < min(0.1, 0.4 * np.abs(plain - expected).mean())
+
+
+def test_another_scene_gets_one_warning_and_a_low_match(shipped):
+    folder, frames = shipped
+    controller = Controller(folder)
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        matches = [(controller(frame), controller.match)[1] for frame in (frames[0][::-1], frames[1], 0 * frames[2])]
+    assert [match > 0.5 for match in matches] == [False, True, False]
+    (warning,) = caught
+    assert "does not show the scene" in str(warning.message) and warning.filename == __file__
+
+
+def test_only_a_policy_with_a_scene_can_align(method_run):
+    assert Controller(method_run).match is None
+    with pytest.raises(UserError, match="knows no still scene"):
+        Controller(method_run, align=True)

@@ -1,0 +1,229 @@
+"""Aligns a frame with a fixed camera's still scene: a shift, a rotation, a zoom and a gain for each channel.
+
+    tracker = Tracker(Scene(color, is_still))
+    aligned = tracker(frame)    # the frame itself if nothing has changed
+    tracker.match               # from 0 to 1; below MIN_MATCH it shows another scene, and is left as it is
+
+OpenCV follows the scene's corners into the frame (Lucas-Kanade), and RANSAC drops those that the agent or a moving
+background has led astray. A warp is a 3 by 3 matrix from the frame's coordinates to the scene's, both from 0 to 1.
+"""
+
+from __future__ import annotations
+
+import cv2
+import numpy as np
+
+MIN_MATCH = 0.5
+GOOD_MATCH = 0.75  # ends the search for a warp
+IDENTITY = np.eye(3)
+CORNERS = np.array([[0, 0, 1, 1], [0, 1, 0, 1], [1, 1, 1, 1]])
+NEIGHBORS = np.ones((3, 3), np.uint8)
+
+TRACK_SIZE, MATCH_SIZE = 128, 64  # pixels along each side at most, at which frames are registered, and compared
+PASSES = ((2, 13, 1.0), (1, 11, 0.5), (0, 11, 0.25))  # pyramid levels, window and RANSAC's threshold, in pixels
+STARTS = [np.array([[1, 0, x], [0, 1, y], [0, 0, 1]]) for x in (-0.05, 0.05) for y in (-0.05, 0.05)]
+
+# Smaller changes count as none, and larger ones as another scene. Moves are shares of the frame.
+LEAST_GAIN, GAINS = 0.02, (0.4, 2.0)
+LEAST_MOVE, MAX_MOVE, MAX_ZOOM = 0.0025, 0.2, 0.15
+
+# In levels of a uint8 color.
+LEVELS = np.arange(256)[:, None, None]
+DARK, CLIPPED = 16, 253
+ROUNDING = 2
+NOISE = 8
+OTHER_COLOR = 20
+LEAST_EDGE = 4  # per pixel
+
+
+def distance(warp: np.ndarray, other: np.ndarray = IDENTITY) -> float:
+    """How far apart two warps put a corner at most, as a share of the frame."""
+    return float(np.linalg.norm((warp - other) @ CORNERS, axis=0).max())
+
+
+def to_pixels(size: int) -> np.ndarray:
+    return np.array([[size, 0, -0.5], [0, size, -0.5], [0, 0, 1]])
+
+
+def in_pixels(warp: np.ndarray, size: int) -> np.ndarray:
+    """The warp as OpenCV takes it."""
+    return (to_pixels(size) @ warp @ np.linalg.inv(to_pixels(size)))[:2].astype(np.float32)
+
+
+def warped(image: np.ndarray, warp: np.ndarray, interpolation: int = cv2.INTER_LINEAR) -> np.ndarray:
+    """A square image in the scene's coordinates. What the camera did not see repeats the border."""
+    if warp is IDENTITY:
+        return image
+    size = len(image)
+    return cv2.warpAffine(image, in_pixels(warp, size), (size, size), None, interpolation, cv2.BORDER_REPLICATE)
+
+
+def in_view(warp: np.ndarray, size: int) -> np.ndarray:
+    """The pixels of the scene that the camera sees, bool (size, size)."""
+    return cv2.warpAffine(np.full((size, size), 255, np.uint8), in_pixels(warp, size), (size, size)) > 200
+
+
+def ungained(frame: np.ndarray, gain: np.ndarray) -> np.ndarray:
+    """The frame with a gain (3,) undone. Clipped values stay: most of them were bright before, too."""
+    return cv2.LUT(frame, np.where(LEVELS < CLIPPED, LEVELS / gain, LEVELS).round().clip(0, 255).astype(np.uint8))
+
+
+def is_near(frame: np.ndarray, other: np.ndarray, levels: int) -> np.ndarray:
+    return in_all_channels(cv2.absdiff(frame, other) <= levels)
+
+
+def resized(image: np.ndarray, size: int) -> np.ndarray:
+    return cv2.resize(image, (size, size), interpolation=cv2.INTER_AREA).astype(np.float32)
+
+
+def interior(region: np.ndarray, size: int) -> np.ndarray:
+    """A region at another size, less its outline."""
+    return cv2.erode(resized(region.astype(np.float32), size), NEIGHBORS) > 0.99
+
+
+def gray(image: np.ndarray) -> np.ndarray:
+    return cv2.convertScaleAbs(cv2.cvtColor(image, cv2.COLOR_RGB2GRAY))
+
+
+def in_all_channels(condition: np.ndarray) -> np.ndarray:
+    return condition[..., 0] & condition[..., 1] & condition[..., 2]  # many times faster than all()
+
+
+def share(values: np.ndarray, weights: np.ndarray) -> float:
+    return float((values * weights).sum() / max(weights.sum(), 1))
+
+
+def slopes(image: np.ndarray, pixels: np.ndarray) -> np.ndarray:
+    """The gradients (N, 6) of an image's channels at flat indices."""
+    parts = [cv2.Sobel(image, cv2.CV_32F, dx, 1 - dx, scale=1 / 8).reshape(-1, 3)[pixels] for dx in (0, 1)]
+    return np.hstack(parts)
+
+
+class Scene:
+    """color: uint8 (H, H, 3). is_still: bool (H, H), where frames usually have this color.
+
+    is_exact: they have it to the last bit, as rendered frames do, and a policy may rely on that.
+    """
+
+    def __init__(self, color: np.ndarray, is_still: np.ndarray, is_exact: bool = False) -> None:
+        self.color = np.ascontiguousarray(color)
+        is_lit = color.max(2) > DARK
+        self.in_picture = is_lit.any(0) & is_lit.any(1)[:, None]  # a letterbox's bars do not move with the camera
+        self.is_still = is_still & self.in_picture
+        self.is_exact = is_exact
+        self.low = cv2.subtract(cv2.erode(self.color, NEIGHBORS), np.full_like(self.color, NOISE))
+        self.high = cv2.add(cv2.dilate(self.color, NEIGHBORS), np.full_like(self.color, NOISE))
+
+        self.gray = gray(resized(self.color, min(TRACK_SIZE, len(color))))
+        mask = interior(self.is_still, len(self.gray)).astype(np.uint8)
+        self.corners = cv2.goodFeaturesToTrack(self.gray, 100, 0.002, len(mask) / 20, mask=mask)
+
+        self.size = min(MATCH_SIZE, len(color))
+        small = resized(self.color, self.size)
+        self.pixels = np.flatnonzero(interior(self.is_still, self.size))
+        self.colors = small.reshape(-1, 3)[self.pixels]
+        self.slopes = slopes(small, self.pixels)
+        self.steepness = np.linalg.norm(self.slopes, axis=1)
+        self.edge_weight = (self.steepness - LEAST_EDGE).clip(0, 3 * LEAST_EDGE)
+        self.has_edges = self.corners is not None and np.count_nonzero(self.edge_weight) > 0.02 * self.size**2
+
+    def gain(self, seen: np.ndarray) -> np.ndarray:
+        """How much brighter than the scene each channel of a frame from `view` is, (3,)."""
+        gain = np.ones(3, np.float32)
+        for channel, (values, usual) in enumerate(zip(seen.reshape(-1, 3)[self.pixels].T, self.colors.T)):
+            counts = (usual > DARK) & (usual < CLIPPED) & (values < CLIPPED)
+            if counts.any():
+                gain[channel] = np.median(values[counts] / usual[counts])
+        return gain.clip(*GAINS)
+
+    def view(self, frame: np.ndarray, warp: np.ndarray) -> np.ndarray:
+        return resized(warped(frame, warp), self.size)
+
+    def compare(self, frame: np.ndarray, warp: np.ndarray) -> tuple[float, np.ndarray]:
+        """The match and the gain. The match is the share of the scene's edges, or of its colors, that are in place."""
+        seen = self.view(frame, warp)
+        gain = self.gain(seen)
+        seen /= gain
+        visible = in_view(warp, self.size).ravel()[self.pixels]
+        has_color = in_all_channels(np.abs(seen.reshape(-1, 3)[self.pixels] - self.colors) < OTHER_COLOR)
+        match = share(has_color, visible)
+        if self.has_edges:
+            error = np.linalg.norm(slopes(seen, self.pixels) - self.slopes, axis=1) / (self.steepness + 1e-6)
+            match = min(match, share((1 - error**2).clip(0), self.edge_weight * visible))
+        return match, gain
+
+    def refine(self, frame: np.ndarray, warp: np.ndarray) -> np.ndarray:
+        """The warp to which the scene's corners lead from this one."""
+        large = resized(frame, len(self.gray))
+        pixels = to_pixels(len(self.gray))
+        for levels, window, threshold in PASSES:
+            seen = gray(warped(large, warp) / self.gain(self.view(frame, warp)))
+            moved, is_found, _ = cv2.calcOpticalFlowPyrLK(
+                self.gray, seen, self.corners, self.corners.copy(), None, None, (window, window), levels
+            )
+            found = np.flatnonzero(is_found)
+            if len(found) < 4:
+                break
+            step, _ = cv2.estimateAffinePartial2D(moved[found], self.corners[found], None, cv2.RANSAC, threshold)
+            if step is None:
+                break
+            warp = np.linalg.inv(pixels) @ np.vstack([step, IDENTITY[2]]) @ pixels @ warp
+        return warp
+
+    def register(self, frame: np.ndarray, guess: np.ndarray = IDENTITY) -> np.ndarray:
+        """The warp that aligns a frame best. It is IDENTITY unless another one is clearly better."""
+        best, best_match = IDENTITY, self.compare(frame, IDENTITY)[0] + 0.01
+        for start in (guess, *STARTS) if self.has_edges and best_match < 1 else ():
+            warp = self.refine(frame, start)
+            zoom = np.linalg.norm(warp[0, :2])
+            is_plausible = LEAST_MOVE < distance(warp) < MAX_MOVE and abs(zoom - 1) < MAX_ZOOM
+            if is_plausible and (match := self.compare(frame, warp)[0]) > best_match:
+                best, best_match = warp, match
+            if best_match > GOOD_MATCH:
+                break
+        return best
+
+    def align(self, frame: np.ndarray, warp: np.ndarray, gain: np.ndarray) -> np.ndarray:
+        """The frame as the scene's camera would have seen it; the frame itself if that is how it was seen."""
+        if warp is IDENTITY and self.is_unchanged(frame, gain):
+            return frame
+        seen = warped(frame, warp, cv2.INTER_NEAREST if self.is_exact else cv2.INTER_CUBIC)  # mixed colors are new ones
+        aligned = ungained(seen, gain)
+        # Resampling moves the scene's edges a little, and a gain clips its colors. Neither must look like an object.
+        least = cv2.LUT(seen, (LEVELS / gain).clip(0, 255).astype(np.uint8))  # differs where `aligned` was clipped
+        is_scene = in_all_channels((aligned >= self.low) & (least <= self.high))
+        is_scene = self.is_still & (is_scene | ~in_view(warp, len(frame)))
+        if self.is_exact:
+            is_scene |= is_near(aligned, self.color, ROUNDING)
+        else:  # a camera's noise stays, as it does in unchanged frames
+            is_scene &= ~is_near(aligned, self.color, NOISE)
+        if not self.in_picture.all():
+            is_scene |= ~self.in_picture | (warped(self.in_picture.astype(np.uint8), warp) == 0)
+        return cv2.copyTo(self.color, is_scene.astype(np.uint8), aligned)
+
+    def is_unchanged(self, frame: np.ndarray, gain: np.ndarray) -> bool:
+        if self.is_exact:
+            return bool(in_all_channels(frame == self.color)[self.is_still].mean() > 0.6)
+        return bool(np.abs(gain - 1).max() < LEAST_GAIN)
+
+
+class Tracker:
+    """Aligns consecutive frames. It fits the gain to each, and the warp whenever the match has changed."""
+
+    def __init__(self, scene: Scene) -> None:
+        self.scene = scene
+        self.warp = IDENTITY
+        self.match = np.nan  # of the last frame
+        self._registered_match = np.nan
+
+    def reset(self) -> None:
+        """Has the next frame registered anew."""
+        self._registered_match = np.nan
+
+    def __call__(self, frame: np.ndarray) -> np.ndarray:
+        self.match, gain = self.scene.compare(frame, self.warp)
+        if not abs(self.match - self._registered_match) < 0.05:
+            self.warp = self.scene.register(frame, self.warp)
+            self.match, gain = self.scene.compare(frame, self.warp)
+            self._registered_match = self.match
+        return self.scene.align(frame, self.warp, gain) if self.match >= MIN_MATCH else frame

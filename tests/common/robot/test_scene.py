@@ -1,0 +1,98 @@
+"""Frames of a bumped camera, in other light and before a moving background, become those of the scene."""
+
+import cv2
+import desk
+import numpy as np
+import pytest
+
+from benchmarks.changes import KINDS, Change
+from common.robot.scene import MIN_MATCH, Scene, Tracker, distance
+
+ON_DESK = desk.ROWS >= desk.HORIZON
+INSIDE = np.s_[28:52, 12:52]  # seen by every camera
+
+
+@pytest.fixture
+def tracker():
+    return Tracker(Scene(desk.surface(), ON_DESK))
+
+
+def film(seed, length=6, **options):
+    rng = np.random.default_rng(seed)
+    return desk.film(desk.wander(rng, 10 * length)[::10], rng, **options)[0]
+
+
+@pytest.mark.parametrize("kinds", [*((kind,) for kind in KINDS), KINDS], ids="+".join)
+@pytest.mark.parametrize("scale", [0.3, 0.6, 1])
+def test_changes_within_the_tolerances_are_undone(tracker, kinds, scale):
+    for seed in range(3):
+        change = Change(kinds, np.random.default_rng([seed, round(10 * scale)]), scale)
+        tracker.reset()
+        for step, frame in enumerate(film(seed)):
+            aligned = tracker(change(frame, 10 * step))
+            assert distance(tracker.warp @ change.warp) < 0.01
+            assert np.quantile(np.abs(aligned.astype(int) - frame)[INSIDE], 0.75) <= 5
+            assert tracker.match > 0.6
+
+
+def test_unchanged_frames_are_not_touched(tracker):
+    for seed in range(10):
+        tracker.reset()
+        assert all(tracker(frame) is frame for frame in film(seed))
+
+
+def test_a_bump_within_an_episode_is_followed(tracker):
+    change = Change(["shift"], np.random.default_rng(0), 0.5)
+    first, second, third = film(0, 3)
+    tracker(first)
+    tracker(change(second))
+    assert distance(tracker.warp @ change.warp) < 0.01
+    assert tracker(third) is third
+
+
+@pytest.mark.parametrize(
+    "spoil",
+    [
+        lambda frame: film(0, desk=1)[0],
+        lambda frame: frame[:, ::-1].copy(),
+        lambda frame: cv2.resize(frame[8:-8, 8:-8], frame.shape[:2]),
+        lambda frame: np.roll(frame, 24, 1),
+        lambda frame: frame // 10,
+        lambda frame: np.full_like(frame, 255),
+    ],
+    ids=["other desk", "mirrored", "zoomed", "far aside", "dark", "blinded"],
+)
+def test_other_frames_do_not_match_and_stay_as_they_are(tracker, spoil):
+    frame = spoil(film(0)[0])
+    assert tracker(frame) is frame
+    assert tracker.match < MIN_MATCH
+
+
+def test_an_exact_scene_comes_back_to_the_bit_and_clipped_objects_stay_white():
+    color = desk.surface()
+    color[50:56, 8:14] = 230  # clips too
+    frame = color.copy()
+    frame[30:34, 30:34] = 255
+    seen = (np.roll(frame, (1, 2), (0, 1)) * (1.3, 1.2, 0.7)).round().clip(0, 255).astype(np.uint8)
+    aligned = Tracker(Scene(color, np.ones_like(ON_DESK), is_exact=True))(seen)
+    assert aligned[30:34, 30:34].min() >= 253
+    aligned[30:34, 30:34] = 255
+    np.testing.assert_array_equal(aligned, frame)
+
+
+def test_a_letterbox_stays_where_it_is():
+    def boxed(frame):
+        return frame * ((desk.COLUMNS >= 8) & (desk.COLUMNS < 56))[..., None]
+
+    tracker = Tracker(Scene(boxed(desk.surface()), ON_DESK))
+    frame = film(0)[0]
+    aligned = tracker(boxed(np.roll(frame, 3, 1)))
+    assert not aligned[:, :8].any() and not aligned[:, 56:].any()
+    assert np.abs(aligned.astype(int) - frame)[ON_DESK][boxed(frame)[ON_DESK].any(1)].mean() < 4
+
+
+def test_a_plain_scene_still_gets_its_light_back():
+    color = np.full((64, 64, 3), 120, np.uint8)
+    tracker = Tracker(Scene(color, ON_DESK))
+    np.testing.assert_array_equal(tracker(color // 4 * 3), color)
+    assert tracker.match == 1
