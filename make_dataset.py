@@ -58,9 +58,9 @@ class Args:
     """folder of the expert's files; None: the usual place"""
     renders: Annotated[tuple[Render, ...], tyro.conf.arg(aliases=["--render"])] = ("clean", "distractor")
     """which renders to store"""
-    quality: Literal["full", "fast", "draft"] = "full"
+    quality: Literal["full", "smooth", "fast", "draft"] = "full"
     """fast: no shadows, reflections and multisampling; 7 (Meta-World) to 15 times as fast without a GPU.
-    draft: also simplified meshes of Meta-World's robot, for 64 pixels"""
+    smooth: fast, but antialiased. draft: fast, with simplified meshes of Meta-World's robot, for 64 pixels"""
     image_size: int = 64
     """height and width of a frame in pixels, a multiple of 8"""
     backgrounds: str = "davis"

@@ -24,7 +24,7 @@ from common.tasks import Task
 
 DAVIS_URL = "https://data.vision.ee.ethz.ch/csergi/share/davis/DAVIS-2017-trainval-480p.zip"
 DCS_NUM_VIDEOS = 4  # the "easy" setting
-SYNTHETIC_CLIPS = 16  # per split
+SYNTHETIC_CLIPS = 16  # per split, unless more are asked for
 SYNTHETIC_FRAMES = 64
 FACE_SCALE = 2.5  # the camera (45 degrees) sees 0.41 of a skybox face's width, so this many texels per image pixel
 
@@ -75,7 +75,7 @@ def load_clips(config: DistractorConfig, task: Task, split: str, image_size: int
     on_skybox = task.suite == "dcs"
     size = round(FACE_SCALE * image_size) if on_skybox else image_size
     if config.backgrounds == "synthetic":
-        numbers = range(SYNTHETIC_CLIPS)
+        numbers = range(config.num_videos or SYNTHETIC_CLIPS)
         loads = {f"synthetic-{split}-{n:02d}": functools.partial(synthetic_clip, split, n, size) for n in numbers}
     else:
         is_davis = config.backgrounds == "davis"

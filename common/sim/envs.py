@@ -37,7 +37,7 @@ def make_env(
     split: Literal["train", "test"] = "train",
     renders: tuple[Literal["clean", "distractor"], ...] = ("clean", "distractor"),
     masks: bool = True,
-    quality: Literal["full", "fast", "draft"] = "full",
+    quality: Literal["full", "smooth", "fast", "draft"] = "full",
     distractors: DistractorConfig = DistractorConfig(),  # noqa: B008, it is frozen
     image_size: int | None = None,
     max_steps: int | None = None,
@@ -53,7 +53,8 @@ def make_env(
     distractor render, its `info` has the number of the clip among the environment's `clips` as `background`.
 
     `quality="fast"` renders without shadows, reflections and multisampling and with coarser capsules and floors.
-    `"draft"` also simplifies the meshes of Meta-World's robot. Neither changes the physics.
+    `"smooth"` is that with antialiasing; `"draft"` also simplifies the meshes of Meta-World's robot. None of them
+    changes the physics.
     OpenGL starts at the first reset, so that a parent process can make the environment only to ask for its spaces.
     """
     task = get_task(env)
@@ -64,7 +65,8 @@ def make_env(
         renders=renders,
         masks=masks,
         size=size,
-        fast=quality in ("fast", "draft"),
+        fast=quality != "full",
+        antialias=quality == "smooth",
         draft=quality == "draft",
         distractors=distractors,
         clips=load_clips(distractors, task, split, size) if "distractor" in renders else [],
@@ -115,6 +117,7 @@ class DistractingEnv(gymnasium.Env):
     distractors: DistractorConfig
     clips: list[Clip]
     draft: bool = field(default=False, kw_only=True)
+    antialias: bool = field(default=False, kw_only=True)
 
     def __post_init__(self):
         self._distracting = "distractor" in self.renders
@@ -145,7 +148,13 @@ class DistractingEnv(gymnasium.Env):
             camera_id = self.model.camera(self.task.camera).id
             simplify = self._agent_bodies if self.draft else None
             self._offscreen = Offscreen(
-                self._models(), self.data, camera_id, size=self.size, fast=self.fast, simplify=simplify
+                self._models(),
+                self.data,
+                camera_id,
+                size=self.size,
+                fast=self.fast,
+                simplify=simplify,
+                antialias=self.antialias,
             )
         info: dict[str, Any] = {}
         if self._distracting:

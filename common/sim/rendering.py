@@ -12,6 +12,7 @@ from typing import Any
 from unittest import mock
 
 import numpy as np
+from PIL import Image
 
 from common.cli import UserError
 from common.installation import require_extra
@@ -80,15 +81,18 @@ class Offscreen:
         size: int,
         fast: bool,
         simplify: np.ndarray | None = None,
+        antialias: bool = False,
     ) -> None:
         """`data`: of the physics; `size`: height and width in pixels; `fast`: see `common.sim.envs.make_env`.
 
         `simplify`: bool (bodies,), those whose meshes are drawn with fewer triangles.
+        `antialias`: draw colors at twice the size, and average. In software, multisampling smooths no edge.
         """
         self._simplify = simplify
         self.models, self._data, self._fast = models, data, fast
-        self._rect = mujoco.MjrRect(0, 0, size, size)
-        self._pixels = np.empty((size, size, 3), np.uint8)
+        self._size = size
+        sizes = {name: 2 * size if antialias and name != MASK else size for name in models}
+        self._pixels = {name: np.empty((side, side, 3), np.uint8) for name, side in sizes.items()}
         self._view = mujoco.MjvCamera()
         self._view.type, self._view.fixedcamid = mujoco.mjtCamera.mjCAMERA_FIXED, camera
         self._visual_option = mujoco.MjvOption()
@@ -96,7 +100,7 @@ class Offscreen:
         try:
             self.gl = start_opengl(backend, size)
             self.gl.make_current()
-            self.contexts = {name: self._make_context(model, size, name == MASK) for name, model in models.items()}
+            self.contexts = {name: self._make_context(models[name], side, name == MASK) for name, side in sizes.items()}
         except Exception as error:  # the bindings raise anything from AttributeError to their own GLError
             raise UserError(
                 f"OpenGL cannot start for rendering with MUJOCO_GL={backend} ({' '.join(str(error).split())}). On "
@@ -133,13 +137,14 @@ class Offscreen:
 
     def draw(self, name: str) -> np.ndarray:
         """A model in the present state: uint8 (H, W, 3) with the lowest row first, overwritten by the next call."""
-        scene, context = self.scenes[name], self.contexts[name]
+        scene, context, pixels = self.scenes[name], self.contexts[name], self._pixels[name]
+        rect = mujoco.MjrRect(0, 0, len(pixels), len(pixels))
         category = mujoco.mjtCatBit.mjCAT_ALL.value
         mujoco.mjv_updateScene(self.models[name], self._data, self._visual_option, None, self._view, category, scene)
         mujoco.mjr_setBuffer(mujoco.mjtFramebuffer.mjFB_OFFSCREEN, context)
-        mujoco.mjr_render(self._rect, scene, context)
-        mujoco.mjr_readPixels(self._pixels, None, self._rect, context)
-        return self._pixels
+        mujoco.mjr_render(rect, scene, context)
+        mujoco.mjr_readPixels(pixels, None, rect, context)
+        return pixels if len(pixels) == self._size else np.asarray(Image.fromarray(pixels).reduce(2))
 
     def draw_segments(self) -> tuple[np.ndarray, list[tuple[int, int]]]:
         """The segment of each pixel, int (H, W) with the lowest row first; and of each segment the object's (mjtObj,
