@@ -1,11 +1,11 @@
 """Make a data set: play the expert and render every state clean and with distractors, with the agent's mask in each.
 
-    python make_dataset.py --env cheetah-run --backgrounds synthetic --quick
+    python make_dataset.py --env cheetah-run --laptop
 
 Writes data/<env>/train and data/<env>/test, one process per core, and a picture of episodes. Rerun the same command to
 go on after a stop; several machines that share a disk may run it at the same time. Paper scale (the default without
---quick) takes about 260 GB for a task of the Control Suite, 117 GB for one of Meta-World. There, masks of what can be
-moved are stored too: --mask-source gt+object.
+--laptop or --quick) takes about 260 GB for a task of the Control Suite, 117 GB for one of Meta-World. There, masks of
+what can be moved are stored too: --mask-source gt+object.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import shutil
 import sys
 import time
 import zlib
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -26,7 +26,7 @@ import gymnasium
 import numpy as np
 import tyro
 
-from common.cli import UserError, env_and_quick, in_processes, keep_settings, write_arrays
+from common.cli import UserError, env_and_presets, in_processes, keep_settings, write_arrays
 from common.installation import python_command
 from common.sim.distractors import DistractorConfig
 from common.sim.envs import make_env
@@ -83,6 +83,8 @@ class Args:
     """standard deviation of Gaussian noise on the expert's actions; the executed action is stored"""
     seed: int = 0
     """another seed gives other episodes; the clips of each split stay the same"""
+    laptop: bool = False
+    """the data of the method scripts' --laptop: noisy demonstrations, antialiased, with many synthetic backgrounds"""
 
     def __post_init__(self) -> None:
         if self.seed < 0:
@@ -93,10 +95,25 @@ class Args:
             object.__setattr__(self, "renders", ("clean", "distractor"))
 
 
-def defaults(env: str, quick: bool) -> Args:
+def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     """The defaults for a task; the other arguments on the command line override them."""
     task = get_task(env)
     dmw = task.suite == "dmw"
+    if laptop:
+        return replace(
+            defaults(env, quick=True),
+            train_transitions=200_000,
+            test_transitions=10_000,
+            shard_transitions=5000,
+            episode_length=task.max_steps,
+            renders=("distractor",),
+            quality="smooth",  # edges tell the joint angles to less than a pixel
+            backgrounds="synthetic",
+            num_videos=64,
+            action_noise=0.2,  # the demonstrator stumbles, and shows how to recover
+            quick=False,
+            laptop=True,
+        )
     if quick:
         return Args(
             env=env,
@@ -242,7 +259,7 @@ def main(args: Args) -> None:
 
     settings = {name: value for name, value in asdict(args).items() if name not in ("data_dir", "workers")}
     settings |= {"action_dim": get_task(args.env).action_dim, "shards": shards, "clips": clips}
-    for name in ("action_noise", "seed"):
+    for name in ("action_noise", "seed", "laptop"):
         if not settings[name]:  # runs and tables compare meta.json, also with datasets from before these flags
             del settings[name]
     advice = f"Repeat them to go on, take another --data-dir, or delete {folder}."
@@ -273,4 +290,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    main(tyro.cli(Args, default=defaults(*env_and_quick(sys.argv[1:], Args.env)), description=__doc__))
+    main(tyro.cli(Args, default=defaults(*env_and_presets(sys.argv[1:], Args.env)), description=__doc__))

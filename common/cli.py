@@ -143,5 +143,13 @@ def env_and_quick(argv: list[str], env: str) -> tuple[str, bool]:
     return chosen.env, chosen.quick
 
 
+def env_and_presets(argv: list[str], env: str) -> tuple[str, bool, bool]:
+    """As `env_and_quick`, and whether the command line has --laptop. UserError if it has both presets."""
+    env, quick = env_and_quick(argv, env)
+    if quick and "--laptop" in argv:
+        raise UserError("--quick and --laptop are two presets; give one of them")
+    return env, quick, "--laptop" in argv
+
+
 if Path(getattr(sys.modules["__main__"], "__file__", None) or "").stem in TOOLS:
     start_script()
