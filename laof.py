@@ -17,24 +17,25 @@ import copy
 import math
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
+import numpy as np
 import torch
 import torch.nn.functional as F
 import tyro
 from torch import Tensor, nn
 from tqdm import tqdm
 
-from common import evaluation, pictures
-from common.cli import env_and_quick
-from common.data import Batch, normalise, open_split, random_rows, shuffled
+from common import cloning, evaluation, pictures
+from common.cli import env_and_presets
+from common.data import Batch, Batches, Dataset, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
 from common.run import Run, read_metrics, seed_update
-from common.tasks import is_meta_world
+from common.tasks import TASKS, is_meta_world
 
 # isort: split
 # --- method: imports ---
@@ -147,10 +148,25 @@ class Args:
     """W&B team or user; None: WANDB_ENTITY, or your default"""
     capture_video: bool = False
     """save the first evaluation episodes as policy-<labels>.mp4, also of a finished run"""
+    laptop: bool = False
+    """not the paper's setup: the flags below and a schedule that give a working policy on two cores"""
+    encoder: Literal["impala", "patch"] = "impala"
+    """convolutions of the encoders and the FDM. impala: the paper's; patch: two strided layers, far cheaper"""
+    decode_first: bool = False
+    """decode the latent actions of all videos from the labels, and then clone these actions"""
+    history: int = 3
+    """with --decode-first: frames that the policy sees"""
+    crop: bool = False
+    """with --decode-first: the policy sees only the part of the frame in which the agent's masks lie"""
+    policy_batch_size: int | None = None
+    """with --decode-first: transitions in one update of the policy; None: --batch-size"""
+    cpu_bfloat16: bool = False
+    """train in bfloat16 on a processor that has it natively (AVX-512 BF16)"""
 
 
 # --- method: defaults ---
-# What differs from the defaults above on each suite, with --quick, and with --quick on Distracting Meta-World.
+# What differs from the defaults above on each suite, with --quick, with --quick on Distracting Meta-World, and in
+# stage 1 with --laptop.
 DCS: dict[str, Any] = {"lam_lr": 3e-4, "lam_clip": 2.0, "policy_lr": 2e-4, "decoder_clip": 2.0}
 DMW = DCS | {"batch_size": 128, "lam_epochs": 4, "lam_lr": 1.5e-4, "policy_epochs": 4, "policy_lr": 1e-4}
 QUICK = {"idm_scale": 1, "world_model_width": 8, "policy_scale": 1, "batch_size": 32, "lam_updates": 640}
@@ -158,6 +174,7 @@ QUICK |= {"policy_updates": 300, "policy_lr": 1e-3, "decoder_updates": 2000, "nu
 QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
 QUICK |= {"lam_lr": 1e-3, "raft": "small", "raft_iterations": 2, "policy_warmup": 20}
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
+LAPTOP_LAM = {"idm_scale": 2, "world_model_width": 8, "raft": "small", "raft_iterations": 2, "lam_updates": 640}
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
@@ -171,11 +188,19 @@ def schedule(args: Args, stage: str, step: int, updates: int) -> float:
 # --- end method ---
 
 
-def defaults(env: str, quick: bool) -> Args:
-    """The defaults for a task; the other arguments on the command line override them."""
+LAPTOP = {"encoder": "patch", "decode_first": True, "history": 8, "crop": True, "cpu_bfloat16": True}
+LAPTOP |= {"batch_size": 64, "lam_updates": 3000, "lam_lr": 2e-3, "decoder_updates": 8000, "num_labels": (20_000,)}
+LAPTOP |= {"policy_scale": 2, "policy_batch_size": 128, "policy_updates": 30_000, "policy_lr": 3e-3}
+LAPTOP |= {"probe_size": 1000, "eval_episodes": 20, "eval_envs": 10, "log_every": 500, "checkpoint_minutes": 1}
+
+
+def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
+    """The defaults for a task and a preset; the other arguments on the command line override them."""
     dmw = is_meta_world(env)
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
-    return replace(Args(), env=env, quick=quick, **changes)
+    if laptop:
+        changes |= LAPTOP | LAPTOP_LAM | {"crop": env in TASKS and not dmw}  # a crop would cut off objects
+    return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 
 class ResidualBlock(nn.Module):
@@ -204,12 +229,24 @@ class Impala(nn.Sequential):
         super().__init__(*layers)
 
 
-class Encoder(nn.Sequential):
-    """IMPALA trunk, flatten, ReLU, linear: (B, in_channels, size, size) to (B, out_dim)."""
+class Patches(nn.Sequential):
+    """A cheap trunk with the shapes of IMPALA's: patches of 4 x 4 pixels, then one strided convolution."""
 
-    def __init__(self, in_channels: int, scale: int, size: int, out_dim: int) -> None:
+    def __init__(self, in_channels: int, scale: int) -> None:
+        first = nn.Conv2d(in_channels, 16 * scale, 4, stride=4, bias=False)
+        second = nn.Conv2d(16 * scale, 32 * scale, 3, stride=2, padding=1, bias=False)
+        super().__init__(first, nn.BatchNorm2d(16 * scale), nn.ReLU(), second, nn.BatchNorm2d(32 * scale), nn.ReLU())
+
+
+TRUNKS = {"impala": Impala, "patch": Patches}
+
+
+class Encoder(nn.Sequential):
+    """Trunk, flatten, ReLU, linear: (B, in_channels, size, size) to (B, out_dim)."""
+
+    def __init__(self, in_channels: int, scale: int, size: int, out_dim: int, trunk: str = "impala") -> None:
         head = nn.Linear(32 * scale * (size // 8) ** 2, out_dim)
-        super().__init__(Impala(in_channels, scale), nn.Flatten(), nn.ReLU(), head)
+        super().__init__(TRUNKS[trunk](in_channels, scale), nn.Flatten(), nn.ReLU(), head)
 
 
 class ActionDecoder(nn.Sequential):
@@ -218,6 +255,33 @@ class ActionDecoder(nn.Sequential):
     def __init__(self, latent_dim: int, action_dim: int, hidden_dim: int = 256) -> None:
         layers = [nn.Linear(latent_dim, hidden_dim), nn.ReLU(), nn.Linear(hidden_dim, hidden_dim), nn.ReLU()]
         super().__init__(*layers, nn.Linear(hidden_dim, action_dim))
+
+
+class HistoryPolicy(nn.Module):
+    """The policy of --decode-first: it encodes each frame on its own, and an MLP reads the last --history codes.
+
+    box: top, left, height and width of the part of a frame that it sees.
+    """
+
+    def __init__(self, args: Args, box: list[int], action_dim: int, code_dim: int = 64, hidden_dim: int = 256) -> None:
+        super().__init__()
+        self.box, self.history = box, args.history
+        trunk = TRUNKS[args.encoder](3, args.policy_scale)
+        head = nn.Linear(32 * args.policy_scale * (box[2] // 8) * (box[3] // 8), code_dim)
+        self.encoder = nn.Sequential(trunk, nn.Flatten(), head, nn.BatchNorm1d(code_dim))
+        first = nn.Linear(args.history * code_dim, hidden_dim)
+        self.mlp = nn.Sequential(first, nn.LayerNorm(hidden_dim), nn.GELU(), ActionDecoder(hidden_dim, action_dim))
+
+    def forward(self, frames: Tensor) -> Tensor:
+        """Clips, uint8 (B, F, H, W, 3), to the actions (B, F - history + 1, A) at all frames that have a history."""
+        top, left, height, width = self.box
+        seen = normalise(frames[:, :, top : top + height, left : left + width])
+        codes = self.encoder(seen.flatten(0, 1)).unflatten(0, frames.shape[:2]).unfold(1, self.history, 1)
+        changes = 3 * codes.diff()  # small beside the codes, but they tell the velocities
+        return self.mlp(torch.cat([codes[..., -1:], changes], dim=-1).flatten(2))
+
+    def act(self, frames: Tensor) -> Tensor:
+        return self(frames)[:, -1]
 
 
 def orthogonal_init(module: nn.Module) -> None:
@@ -309,7 +373,7 @@ class LatentActionModel(nn.Module):
 
     def __init__(self, args: Args, size: int, action_dim: int) -> None:
         super().__init__()
-        self.idm = Encoder(2 * 3, args.idm_scale, size, args.latent_dim)
+        self.idm = Encoder(2 * 3, args.idm_scale, size, args.latent_dim, args.encoder)
         self.world_model = UNet(3, args.world_model_width, size, args.latent_dim)
         self.flow_decoder = UNet(0, args.world_model_width, size, args.latent_dim)
 
@@ -409,7 +473,7 @@ def train(
     stage: str,
     model: nn.Module,
     loss_fn: Callable[[Batch], dict[str, Tensor]],
-    batches: Callable[..., Iterator[Batch]],
+    batches: Batches,
     probe: Callable[[], dict[str, Any]] = dict,
 ) -> None:
     """Trains one stage to its end, from where it was saved last; AdamW at the rate of `schedule`.
@@ -440,7 +504,7 @@ def train(
     for step, batch in zip(bar, batches(start=start)):
         seed_update(args.seed, step)  # random numbers in a loss follow from the update, also after a kill
         optimizer.param_groups[0]["lr"] = lr * schedule(args, stage, step, updates)
-        with autocast(device):
+        with autocast(device, args.cpu_bfloat16):
             logs = loss_fn(batch)
         optimizer.zero_grad()
         logs["loss"].backward()
@@ -465,10 +529,98 @@ def train(
     model.eval()
 
 
+def train_lam(run: Run, args: Args, model: nn.Module, batches: Batches, train_set: Dataset, test_set: Dataset) -> None:
+    """Stage 1: a latent action model, from video alone; and how well a linear probe reads the true actions from it."""
+    device = next(model.parameters()).device
+
+    def draw() -> None:
+        pictures.held_out(run.dir / "world_model.png", partial(world_model, model, args=args), test_set, FIELDS, device)
+
+    def probe(max_samples: int = 10 * args.probe_size, control: bool = True) -> dict[str, Any]:
+        latents = partial(encode, model, args=args)
+        return evaluation.probe(latents, train_set, test_set, FIELDS, device, most=max_samples, control=control)
+
+    model.eval()
+    draw()  # of an untrained model: so that an error in it shows now, not after training
+    run.once("untrained", probe)
+    train(run, args, "lam", model, partial(lam_loss, model, args=args), batches, lambda: probe(args.probe_size, False))
+    run.once("trained", probe)
+    draw()
+
+
+def clone_latents(run: Run, args: Args, model: nn.Module, policy: nn.Module, batches: Batches) -> None:
+    """Stage 2: a policy that predicts the latent actions from the current frames alone."""
+
+    def loss(batch: Batch) -> dict[str, Tensor]:
+        with torch.no_grad():
+            z = encode(model, batch, args)
+        return {"loss": F.mse_loss(predict_latents(policy, batch["frames"]).float(), z.float())}
+
+    train(run, args, "policy", policy, loss, partial(batches, {"frames", *FIELDS}))
+
+
+def train_decoder(run: Run, args: Args, decoder: nn.Module, z: Tensor, actions: Tensor) -> None:
+    """Regression from latent actions (N, ...) to the true actions (N, A) of a label budget."""
+    device = next(decoder.parameters()).device
+
+    def loss(rows: Batch) -> dict[str, Tensor]:
+        return {"loss": F.mse_loss(decoder(rows["z"]).float(), rows["action"])}
+
+    rows = {"z": z, "action": actions}
+    batches = partial(random_rows, rows, batch_size=args.batch_size, seed=args.seed, device=device)
+    train(run, args, f"decoder-{len(z)}", decoder, loss, batches)
+
+
+def decode_policy(
+    run: Run, args: Args, count: int, policy: nn.Module, decoder: nn.Module, train_set: Dataset, test_set: Dataset
+) -> None:
+    """Stage 3: a decoder from the policy's latent actions to true ones, from `count` labels; then rollouts."""
+    device, t = next(policy.parameters()).device, train_set.labelled(count, args.seed)
+    z = evaluation.outputs(lambda batch: predict_latents(policy, batch["frames"]), train_set, ["frames"], t, device)
+    train_decoder(run, args, decoder, z, torch.from_numpy(train_set.rows["action"][t]))
+
+    def act(frames: Tensor) -> Tensor:
+        return decoder(predict_latents(policy, frames))
+
+    run.evaluate(count, partial(evaluation.rollout, act, test_set, args, device))
+
+
+def decode_videos(run: Run, args: Args, count: int, latents: cloning.Latents, held_out: cloning.Latents) -> np.ndarray:
+    """Stage 2 of --decode-first: actions for all train frames, by a decoder that learns from `count` labels."""
+    train_set = latents.dataset
+    t = train_set.labelled(count, args.seed)
+    z, actions = latents.around(t), torch.from_numpy(train_set.rows["action"][t])
+    torch.manual_seed(args.seed)
+    decoder = nn.Sequential(nn.BatchNorm1d(z.shape[1]), ActionDecoder(z.shape[1], actions.shape[1]))
+    train_decoder(run, args, decoder.apply(orthogonal_init).to(latents.device), z, actions)
+    run.once(f"decoder-{count}", lambda: held_out.error(decoder, train_set))
+    return cloning.targets(train_set, t, latents.decode(decoder, train_set.transitions))
+
+
+def clone_actions(run: Run, args: Args, count: int, actions: np.ndarray, train_set: Dataset, test_set: Dataset) -> None:
+    """Stage 3 of --decode-first: behavior cloning of `actions`, a row for each frame and NaN if none; then rollouts."""
+    device = get_device(args.device)
+    run.once("region", lambda: cloning.region(train_set, args.crop))
+    torch.manual_seed(args.seed)
+    policy = HistoryPolicy(args, run.result["region"]["box"], actions.shape[1])
+    policy.apply(orthogonal_init).to(device, memory_format=torch.channels_last)
+
+    def loss(batch: Batch) -> dict[str, Tensor]:
+        predicted, is_known = policy(batch["frames"]).float(), ~batch["action"].isnan()
+        errors = F.smooth_l1_loss(predicted, batch["action"].nan_to_num(), reduction="none", beta=0.2)
+        return {"loss": (errors * is_known).sum() / is_known.sum()}
+
+    args = replace(args, batch_size=args.policy_batch_size or args.batch_size)
+    train(run, args, f"policy-{count}", policy, loss, partial(cloning.clips, train_set, actions, args, device))
+    run.evaluate(count, partial(evaluation.rollout, policy.act, test_set, args, device))
+
+
 def main(args: Args) -> None:
     device = get_device(args.device)
-    train_set, test_set = open_split(args, "train", FIELDS), open_split(args, "test", FIELDS)
-    run = Run(args, defaults(args.env, args.quick), __file__, train_set)
+    cloning.check(args, args.decode_first, "--decode-first")
+    train_set = open_split(args, "train", [*FIELDS, "masks"] if args.crop else FIELDS)
+    test_set = open_split(args, "test", FIELDS)
+    run = Run(args, defaults(args.env, args.quick, args.laptop), __file__, train_set)
     if run.is_finished(args):
         return
     evaluation.check(train_set, test_set, args)
@@ -477,7 +629,7 @@ def main(args: Args) -> None:
 
     # All networks begin here: later, their random numbers would depend on what a resumed run has left to do.
     torch.manual_seed(args.seed)
-    policy = Encoder(3 * 3, args.policy_scale, size, args.latent_dim)
+    policy = Encoder(3 * 3, args.policy_scale, size, args.latent_dim, args.encoder)
     decoder = ActionDecoder(args.latent_dim, action_dim or 1)  # without actions it is never trained
     # --- method: stages ---
     if size & (size - 1):
@@ -489,53 +641,27 @@ def main(args: Args) -> None:
         settings = (args.raft, args.raft_checkpoint, args.raft_iterations, args.flow_scale)
         flow = partial(flow_to_cache, model, args=args)
         share_frames(with_flow, flow, args.shared_cache_dir, settings, device, window=2)
-    of_lam = partial(shuffled, with_flow, FIELDS, **batches.keywords)
+    lam_batches = partial(shuffled, with_flow, FIELDS, **batches.keywords)
     # --- end method ---
     for network in (policy, decoder, model):
         network.apply(orthogonal_init).to(device, memory_format=torch.channels_last)
 
-    # Stage 1: a latent action model, from video alone; and how well a linear map reads the true actions from its own.
-    draw = partial(pictures.held_out, run.dir / "world_model.png", partial(world_model, model.eval(), args=args))
-    draw(test_set, FIELDS, device)  # of an untrained model: so that an error in it shows now, not after training
-    probe = partial(evaluation.probe, partial(encode, model, args=args), train_set, test_set, FIELDS, device)
-    run.once("untrained", partial(probe, most=10 * args.probe_size))
-    interim_probe = partial(probe, most=args.probe_size, control=False)
-    train(run, args, "lam", model, partial(lam_loss, model, args=args), of_lam, interim_probe)
-    run.once("trained", partial(probe, most=10 * args.probe_size))
-    draw(test_set, FIELDS, device)
+    train_lam(run, args, model, lam_batches, train_set, test_set)
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
-    if args.stages == "lam":
-        run.close()
-        return
-
-    # Stage 2: a policy that predicts those latent actions from the current frames alone.
-    def policy_loss(batch: Batch) -> dict[str, Tensor]:
-        with torch.no_grad():
-            z = encode(model, batch, args)
-        return {"loss": F.mse_loss(predict_latents(policy, batch["frames"]).float(), z.float())}
-
-    train(run, args, "policy", policy, policy_loss, partial(batches, {"frames", *FIELDS}))
-
-    # Stage 3: a small decoder to true actions, from a few labels; then the decoded policy acts on held-out backgrounds.
-    def decoder_loss(decoder: nn.Module, rows: Batch) -> dict[str, Tensor]:
-        return {"loss": F.mse_loss(decoder(rows["z"]).float(), rows["action"])}
-
-    def act(decoder: nn.Module, frames: Tensor) -> Tensor:
-        return decoder(predict_latents(policy, frames))
-
-    for count in run.budgets_left(args) if action_dim else ():
-        t, of_budget = train_set.labelled(count, args.seed), copy.deepcopy(decoder)
-        policy_output = partial(evaluation.outputs, lambda batch: predict_latents(policy, batch["frames"]))
-        rows = {
-            "z": policy_output(train_set, ["frames"], t, device),
-            "action": torch.from_numpy(train_set.rows["action"][t]),
-        }
-        of_rows = partial(random_rows, rows, batch_size=args.batch_size, seed=args.seed, device=device)
-        train(run, args, f"decoder-{count}", of_budget, partial(decoder_loss, of_budget), of_rows)
-        run.evaluate(count, partial(evaluation.rollout, partial(act, of_budget), test_set, args, device))
+    budgets = run.budgets_left(args) if action_dim else []
+    if args.decode_first and budgets:
+        infer = partial(encode, model, args=args)
+        latents, held_out = (cloning.Latents(infer, split, FIELDS, device) for split in (train_set, test_set))
+        for count in budgets:
+            actions = decode_videos(run, args, count, latents, held_out)
+            clone_actions(run, args, count, actions, train_set, test_set)
+    elif not args.decode_first and args.stages == "all":
+        clone_latents(run, args, model, policy, batches)
+        for count in budgets:
+            decode_policy(run, args, count, policy, copy.deepcopy(decoder), train_set, test_set)
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
     run.close()
 
 
 if __name__ == "__main__":
-    main(tyro.cli(Args, default=defaults(*env_and_quick(sys.argv[1:], Args.env)), description=__doc__))
+    main(tyro.cli(Args, default=defaults(*env_and_presets(sys.argv[1:], Args.env)), description=__doc__))

@@ -10,7 +10,7 @@ from typing import Annotated, Any, ClassVar, Literal
 import torch
 import tyro
 
-from common.tasks import is_meta_world
+from common.tasks import TASKS, is_meta_world
 
 
 @dataclass
@@ -71,12 +71,23 @@ class Args:
     """W&B team or user; None: WANDB_ENTITY, or your default"""
     capture_video: bool = False
     """save the first evaluation episodes as policy-<labels>.mp4, also of a finished run"""
-    encoder: Literal["impala", "strided"] = field(default="impala", kw_only=True)
-    """impala: the paper's; strided: that of linear_lam.py, with its augmentation"""
+    encoder: Literal["impala", "strided", "patch"] = field(default="impala", kw_only=True)
+    """impala: the paper's; strided: that of linear_lam.py, with its augmentation; patch: the methods' cheap networks,
+    and their policy of --decode-first"""
     swap_backgrounds: bool = field(default=False, kw_only=True)
     """give most labelled samples the surroundings of another train frame, outside the agent's mask"""
     mask_source: str = field(default="gt", kw_only=True)
-    """masks of --swap-backgrounds. gt: the simulator's; sam or others: of make_masks.py"""
+    """masks of --swap-backgrounds, --crop and --input-mask. gt: the simulator's; sam or others: of make_masks.py"""
+    laptop: bool = field(default=False, kw_only=True)
+    """the networks and the policy's schedule of the methods' --laptop"""
+    history: int = field(default=3, kw_only=True)
+    """with --encoder patch: frames that the policy sees"""
+    crop: bool = field(default=False, kw_only=True)
+    """with --encoder patch: the policy sees only the part of the frame in which the agent's masks lie"""
+    policy_batch_size: int | None = field(default=None, kw_only=True)
+    """with --encoder patch: transitions in one update of the policy; None: --batch-size"""
+    cpu_bfloat16: bool = field(default=False, kw_only=True)
+    """train in bfloat16 on a processor that has it natively (AVX-512 BF16)"""
 
     # Not a flag here, but common/ reads it.
     stages: ClassVar[str] = "all"
@@ -95,15 +106,20 @@ QUICK = {
     "checkpoint_minutes": 1,
 }
 QUICK_DMW = {"policy_updates": 200, "eval_steps": 250}
+LAPTOP = {"encoder": "patch", "history": 8, "cpu_bfloat16": True, "batch_size": 64, "num_labels": (20_000,)}
+LAPTOP |= {"policy_scale": 2, "policy_batch_size": 128, "policy_updates": 30_000, "policy_lr": 3e-3}
+LAPTOP |= {"eval_episodes": 20, "eval_envs": 10, "log_every": 500, "checkpoint_minutes": 1}
 
 
-def task_defaults(env: str, quick: bool) -> dict[str, Any]:
+def task_defaults(env: str, quick: bool, laptop: bool = False) -> dict[str, Any]:
     """What differs from the defaults of `Args` on a task."""
-    changes: dict[str, Any] = {"env": env, "quick": quick}
+    changes: dict[str, Any] = {"env": env, "quick": quick, "laptop": laptop}
     if is_meta_world(env):
         changes |= DMW
     if quick:
         changes |= QUICK
     if quick and is_meta_world(env):
         changes |= QUICK_DMW
+    if laptop:
+        changes |= LAPTOP | {"crop": env in TASKS and not is_meta_world(env)}
     return changes

@@ -13,31 +13,34 @@ from functools import partial
 import torch
 import tyro
 
-from baselines import arguments
+from baselines import arguments, skeleton
 from baselines.arguments import Args
 from baselines.supervised import Policy, fit, labelled_batches, open_labelled
-from common import evaluation, pictures
-from common.cli import env_and_quick
+from common import cloning, evaluation, pictures
+from common.cli import env_and_presets
 from common.device import get_device
 from common.run import Run, read_metrics
 
 
-def defaults(env: str, quick: bool) -> Args:
-    return Args(**arguments.task_defaults(env, quick))
+def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
+    return Args(**arguments.task_defaults(env, quick, laptop))
 
 
 def main(args: Args) -> None:
     device = get_device(args.device)
     train_set, test_set = open_labelled(args)
-    run = Run(args, defaults(args.env, args.quick), __file__, train_set, has_lam=False)
+    run = Run(args, defaults(args.env, args.quick, args.laptop), __file__, train_set, has_lam=False)
     if run.is_finished(args):
         return
     evaluation.check(train_set, test_set, args)
 
     for count in run.budgets_left(args):
+        labelled = train_set.labelled(count, args.seed)
+        if args.encoder == "patch":
+            skeleton.clone_actions(run, args, count, cloning.targets(train_set, labelled), train_set, test_set)
+            continue
         torch.manual_seed(args.seed)
         policy = Policy(train_set, args.policy_scale, args.latent_dim, device, args.encoder)
-        labelled = train_set.labelled(count, args.seed)
         fit(run, args, f"policy-{count}", policy, partial(labelled_batches, train_set, labelled, args, device))
         run.evaluate(count, partial(evaluation.rollout, policy, test_set, args, device))
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
@@ -45,4 +48,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    main(tyro.cli(Args, default=defaults(*env_and_quick(sys.argv[1:], Args.env)), description=__doc__))
+    main(tyro.cli(Args, default=defaults(*env_and_presets(sys.argv[1:], Args.env)), description=__doc__))

@@ -18,12 +18,13 @@ import numpy as np
 import torch
 import tyro
 
-from baselines import arguments
+from baselines import arguments, skeleton
 from baselines.supervised import Policy, fit, labelled_batches, open_labelled
-from common import evaluation, pictures
-from common.cli import env_and_quick
-from common.data import Dataset, shuffled
+from common import cloning, evaluation, pictures
+from common.cli import env_and_presets
+from common.data import Batch, Dataset, normalise, shuffled
 from common.device import get_device
+from common.masks import unpack_masks
 from common.run import Run, read_metrics
 from common.tasks import is_meta_world
 
@@ -42,28 +43,54 @@ class Args(arguments.Args):
     """IDM: largest norm of the gradient"""
     probe_size: int = 10_000
     """the IDM's NMSE is measured on ten times as many held-out transitions, like the methods' final NMSE"""
+    input_mask: bool = False
+    """the IDM sees only the agent, as --mask-source has it, in the seven frames from t-2 to t+4"""
 
 
-def defaults(env: str, quick: bool) -> Args:
+def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     """The IDM gets the schedule of MaskLAM's stage 1."""
     dmw = is_meta_world(env)
-    changes = arguments.task_defaults(env, quick)
+    changes = arguments.task_defaults(env, quick, laptop)
     if dmw:
         changes |= {"idm_epochs": 4, "idm_lr": 3e-4}
     if quick:
         changes |= {"idm_scale": 1, "idm_updates": 240 if dmw else 640, "idm_lr": 1e-3, "probe_size": 1000}
+    if laptop:  # as long as MaskLAM's stage 1 and its decoder together
+        changes |= {"idm_scale": 2, "idm_updates": 6000, "idm_lr": 2e-3, "probe_size": 1000, "input_mask": True}
     return Args(**changes)
 
 
 class InverseDynamics(Policy):
     """The policy's network on the stacks that end at t and at t+1."""
 
-    seen = (0, 1, 2, 1, 2, 3)
+    seen: tuple[int, ...] = (0, 1, 2, 1, 2, 3)
+    fields: tuple[str, ...] = ("frames",)
+    offset = 1  # k of its windows
+
+
+class MaskedInverseDynamics(InverseDynamics):
+    """The same network on the agent alone, in the frames from t-2 to t+4."""
+
+    seen = tuple(range(7))
+    fields = ("frames", "masks")
+    offset = 4
+
+    def predict(self, batch: Batch) -> torch.Tensor:
+        agent = unpack_masks(batch["masks"], batch["frames"].shape[2])
+        return self.decoder(self.encoder((normalise(batch["frames"]) * agent).flatten(1, 2)))
+
+
+def windows_of(dataset: Dataset, idm: InverseDynamics) -> Dataset:
+    """The dataset with the windows that the IDM sees."""
+    view = copy.copy(dataset)
+    view.offset = idm.offset
+    return view
 
 
 def predict(idm: InverseDynamics, dataset: Dataset, t: np.ndarray, device: torch.device) -> np.ndarray:
     """The IDM's actions (N, A) for the transitions t."""
-    return evaluation.outputs(lambda batch: idm(batch["frames"]).clamp(-1, 1), dataset, ["frames"], t, device).numpy()
+    actions = evaluation.outputs(idm.predict, windows_of(dataset, idm), idm.fields, t, device, progress="actions")
+    return actions.clamp(-1, 1).numpy()
 
 
 def held_out_error(
@@ -76,9 +103,7 @@ def held_out_error(
 
 def relabel(idm: InverseDynamics, train_set: Dataset, labelled: np.ndarray, device: torch.device) -> Dataset:
     """The train split with the IDM's actions in place of all but the labelled ones."""
-    actions = np.full_like(train_set.rows["action"], np.nan)
-    actions[train_set.transitions] = predict(idm, train_set, train_set.transitions, device)
-    actions[labelled] = train_set.rows["action"][labelled]
+    actions = cloning.targets(train_set, labelled, predict(idm, train_set, train_set.transitions, device))
     relabelled = copy.copy(train_set)
     relabelled.rows = {"action": actions}
     return relabelled
@@ -86,8 +111,9 @@ def relabel(idm: InverseDynamics, train_set: Dataset, labelled: np.ndarray, devi
 
 def main(args: Args) -> None:
     device = get_device(args.device)
-    train_set, test_set = open_labelled(args)
-    run = Run(args, defaults(args.env, args.quick), __file__, train_set, has_lam=False)
+    network = MaskedInverseDynamics if args.input_mask else InverseDynamics
+    train_set, test_set = open_labelled(args, network.fields)
+    run = Run(args, defaults(args.env, args.quick, args.laptop), __file__, train_set, has_lam=False)
     if run.is_finished(args):
         return
     evaluation.check(train_set, test_set, args)
@@ -96,17 +122,22 @@ def main(args: Args) -> None:
     for count in run.budgets_left(args):
         torch.manual_seed(args.seed)
         policy = Policy(train_set, args.policy_scale, args.latent_dim, device, args.encoder)
-        idm = InverseDynamics(train_set, args.idm_scale, args.latent_dim, device, args.encoder)
+        idm = network(train_set, args.idm_scale, args.latent_dim, device, args.encoder)
         labelled = train_set.labelled(count, args.seed)
 
-        fit(run, args, f"idm-{count}", idm, partial(labelled_batches, train_set, labelled, args, device))
+        idm_batches = partial(labelled_batches, windows_of(train_set, idm), labelled, args, device, fields=idm.fields)
+        fit(run, args, f"idm-{count}", idm, idm_batches)
         run.once(f"idm-{count}", partial(held_out_error, idm, train_set, test_set, args, device))
 
-        fit(run, args, f"policy-{count}", policy, partial(batches, relabel(idm, train_set, labelled, device)))
-        run.evaluate(count, partial(evaluation.rollout, policy, test_set, args, device))
+        relabelled = relabel(idm, train_set, labelled, device)
+        if args.encoder == "patch":
+            skeleton.clone_actions(run, args, count, relabelled.rows["action"], train_set, test_set)
+        else:
+            fit(run, args, f"policy-{count}", policy, partial(batches, relabelled))
+            run.evaluate(count, partial(evaluation.rollout, policy, test_set, args, device))
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
     run.close()
 
 
 if __name__ == "__main__":
-    main(tyro.cli(Args, default=defaults(*env_and_quick(sys.argv[1:], Args.env)), description=__doc__))
+    main(tyro.cli(Args, default=defaults(*env_and_presets(sys.argv[1:], Args.env)), description=__doc__))

@@ -7,17 +7,21 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
 from typing import Any
 
+import numpy as np
 import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 from tqdm import tqdm
 
 from baselines.arguments import Args
-from common.data import Batch
-from common.device import autocast
+from common import cloning, evaluation
+from common.data import Batch, Batches, Dataset, normalise
+from common.device import autocast, get_device
 from common.run import Run, seed_update
 
 
@@ -47,12 +51,24 @@ class Impala(nn.Sequential):
         super().__init__(*layers)
 
 
-class Encoder(nn.Sequential):
-    """IMPALA trunk, flatten, ReLU, linear: (B, in_channels, size, size) to (B, out_dim)."""
+class Patches(nn.Sequential):
+    """A cheap trunk with the shapes of IMPALA's: patches of 4 x 4 pixels, then one strided convolution."""
 
-    def __init__(self, in_channels: int, scale: int, size: int, out_dim: int) -> None:
+    def __init__(self, in_channels: int, scale: int) -> None:
+        first = nn.Conv2d(in_channels, 16 * scale, 4, stride=4, bias=False)
+        second = nn.Conv2d(16 * scale, 32 * scale, 3, stride=2, padding=1, bias=False)
+        super().__init__(first, nn.BatchNorm2d(16 * scale), nn.ReLU(), second, nn.BatchNorm2d(32 * scale), nn.ReLU())
+
+
+TRUNKS = {"impala": Impala, "patch": Patches}
+
+
+class Encoder(nn.Sequential):
+    """Trunk, flatten, ReLU, linear: (B, in_channels, size, size) to (B, out_dim)."""
+
+    def __init__(self, in_channels: int, scale: int, size: int, out_dim: int, trunk: str = "impala") -> None:
         head = nn.Linear(32 * scale * (size // 8) ** 2, out_dim)
-        super().__init__(Impala(in_channels, scale), nn.Flatten(), nn.ReLU(), head)
+        super().__init__(TRUNKS[trunk](in_channels, scale), nn.Flatten(), nn.ReLU(), head)
 
 
 class ActionDecoder(nn.Sequential):
@@ -61,6 +77,33 @@ class ActionDecoder(nn.Sequential):
     def __init__(self, latent_dim: int, action_dim: int, hidden_dim: int = 256) -> None:
         layers = [nn.Linear(latent_dim, hidden_dim), nn.ReLU(), nn.Linear(hidden_dim, hidden_dim), nn.ReLU()]
         super().__init__(*layers, nn.Linear(hidden_dim, action_dim))
+
+
+class HistoryPolicy(nn.Module):
+    """The policy of --decode-first: it encodes each frame on its own, and an MLP reads the last --history codes.
+
+    box: top, left, height and width of the part of a frame that it sees.
+    """
+
+    def __init__(self, args: Args, box: list[int], action_dim: int, code_dim: int = 64, hidden_dim: int = 256) -> None:
+        super().__init__()
+        self.box, self.history = box, args.history
+        trunk = TRUNKS[args.encoder](3, args.policy_scale)
+        head = nn.Linear(32 * args.policy_scale * (box[2] // 8) * (box[3] // 8), code_dim)
+        self.encoder = nn.Sequential(trunk, nn.Flatten(), head, nn.BatchNorm1d(code_dim))
+        first = nn.Linear(args.history * code_dim, hidden_dim)
+        self.mlp = nn.Sequential(first, nn.LayerNorm(hidden_dim), nn.GELU(), ActionDecoder(hidden_dim, action_dim))
+
+    def forward(self, frames: Tensor) -> Tensor:
+        """Clips, uint8 (B, F, H, W, 3), to the actions (B, F - history + 1, A) at all frames that have a history."""
+        top, left, height, width = self.box
+        seen = normalise(frames[:, :, top : top + height, left : left + width])
+        codes = self.encoder(seen.flatten(0, 1)).unflatten(0, frames.shape[:2]).unfold(1, self.history, 1)
+        changes = 3 * codes.diff()  # small beside the codes, but they tell the velocities
+        return self.mlp(torch.cat([codes[..., -1:], changes], dim=-1).flatten(2))
+
+    def act(self, frames: Tensor) -> Tensor:
+        return self(frames)[:, -1]
 
 
 def random_overlay(x: Tensor, strength: float = 0.4) -> Tensor:
@@ -118,7 +161,7 @@ def train(
     stage: str,
     model: nn.Module,
     loss_fn: Callable[[Batch], dict[str, Tensor]],
-    batches: Callable[..., Iterator[Batch]],
+    batches: Batches,
     probe: Callable[[], dict[str, Any]] = dict,
 ) -> None:
     """Trains one stage to its end, from where it was saved last; AdamW at the rate of `schedule`.
@@ -149,7 +192,7 @@ def train(
     for step, batch in zip(bar, batches(start=start)):
         seed_update(args.seed, step)  # random numbers in a loss follow from the update, also after a kill
         optimizer.param_groups[0]["lr"] = lr * schedule(args, stage, step, updates)
-        with autocast(device):
+        with autocast(device, args.cpu_bfloat16):
             logs = loss_fn(batch)
         optimizer.zero_grad()
         logs["loss"].backward()
@@ -172,3 +215,21 @@ def train(
             save_time = now
         sums, logged, log_time = {}, done, time.monotonic()
     model.eval()
+
+
+def clone_actions(run: Run, args: Args, count: int, actions: np.ndarray, train_set: Dataset, test_set: Dataset) -> None:
+    """Stage 3 of --decode-first: behavior cloning of `actions`, a row for each frame and NaN if none; then rollouts."""
+    device = get_device(args.device)
+    run.once("region", lambda: cloning.region(train_set, args.crop))
+    torch.manual_seed(args.seed)
+    policy = HistoryPolicy(args, run.result["region"]["box"], actions.shape[1])
+    policy.apply(orthogonal_init).to(device, memory_format=torch.channels_last)
+
+    def loss(batch: Batch) -> dict[str, Tensor]:
+        predicted, is_known = policy(batch["frames"]).float(), ~batch["action"].isnan()
+        errors = F.smooth_l1_loss(predicted, batch["action"].nan_to_num(), reduction="none", beta=0.2)
+        return {"loss": (errors * is_known).sum() / is_known.sum()}
+
+    args = replace(args, batch_size=args.policy_batch_size or args.batch_size)
+    train(run, args, f"policy-{count}", policy, loss, partial(cloning.clips, train_set, actions, args, device))
+    run.evaluate(count, partial(evaluation.rollout, policy.act, test_set, args, device))

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 
 import numpy as np
 import torch
@@ -12,6 +13,7 @@ from torch import Tensor, nn
 
 from baselines.arguments import Args
 from baselines.skeleton import ActionDecoder, Encoder, StridedEncoder, orthogonal_init, train
+from common import cloning
 from common.cli import UserError
 from common.data import Batch, Dataset, ahead, normalise, open_split
 from common.run import Run
@@ -28,7 +30,7 @@ class Policy(nn.Module):
         self, dataset: Dataset, scale: int, latent_dim: int, device: torch.device, encoder: str = "impala"
     ) -> None:
         super().__init__()
-        network = StridedEncoder if encoder == "strided" else Encoder
+        network = StridedEncoder if encoder == "strided" else partial(Encoder, trunk=encoder)
         self.encoder = network(3 * len(self.seen), scale, dataset.image_size, latent_dim)
         self.decoder = ActionDecoder(latent_dim, dataset.meta["action_dim"])
         self.apply(orthogonal_init).to(device, memory_format=torch.channels_last)  # type: ignore[call-overload]
@@ -37,13 +39,19 @@ class Policy(nn.Module):
         stack = torch.stack([frames[:, index] for index in self.seen], dim=1)
         return self.decoder(self.encoder(normalise(stack).flatten(1, 2)))
 
+    def predict(self, batch: Batch) -> Tensor:
+        return self(batch["frames"])
 
-def open_labelled(args: Args) -> tuple[Dataset, Dataset]:
+
+def open_labelled(args: Args, fields: Sequence[str] = ("frames",)) -> tuple[Dataset, Dataset]:
     """The train split, and the test split with only its labelled transitions. UserError if there are no actions."""
-    train_set = open_split(args, "train", ["frames", "masks"] if args.swap_backgrounds else ["frames"])
+    cloning.check(args, args.encoder == "patch", "--encoder patch")
+    if args.swap_backgrounds and (args.encoder == "patch" or "masks" in fields):
+        raise UserError("--swap-backgrounds works with neither --encoder patch nor --input-mask")
+    train_set = open_split(args, "train", [*fields, "masks"] if args.swap_backgrounds or args.crop else fields)
     if "action" not in train_set.rows:
         raise UserError(f"{train_set.folder} has no actions, which the baselines learn from")
-    test_set = open_split(args, "test", ["frames"])
+    test_set = open_split(args, "test", fields)
     if len(test_set.labelled_transitions):  # else its errors are NaN, which a run records as not measured
         test_set.transitions = test_set.labelled_transitions
     return train_set, test_set
@@ -63,14 +71,19 @@ def swap_backgrounds(frames: np.ndarray, dataset: Dataset, t: np.ndarray, rng: n
 
 
 def labelled_batches(
-    dataset: Dataset, labelled: np.ndarray, args: Args, device: torch.device, start: int
+    dataset: Dataset,
+    labelled: np.ndarray,
+    args: Args,
+    device: torch.device,
+    start: int,
+    fields: Sequence[str] = ("frames",),
 ) -> Iterator[Batch]:
     """Endless batches from number `start` on, drawn with replacement: there may be fewer labels than a batch holds."""
 
     def load(number: int) -> Batch:
         rng = np.random.default_rng([args.seed, number])
         t = np.sort(rng.choice(labelled, args.batch_size))
-        batch = dataset.batch(t, None, ["frames", "action"], pin=device.type == "cuda")
+        batch = dataset.batch(t, None, [*fields, "action"], pin=device.type == "cuda")
         if args.swap_backgrounds:
             swap_backgrounds(batch["frames"].numpy(), dataset, t, rng)
         return batch
@@ -82,6 +95,6 @@ def fit(run: Run, args: Args, stage: str, network: Policy, batches: Callable[...
     """Trains a network on the mean squared error of its actions."""
 
     def loss(batch: Batch) -> dict[str, Tensor]:
-        return {"loss": F.mse_loss(network(batch["frames"]).float(), batch["action"].float())}
+        return {"loss": F.mse_loss(network.predict(batch).float(), batch["action"].float())}
 
     train(run, args, stage, network, loss, batches)

@@ -23,7 +23,7 @@ import itertools
 import os
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -37,6 +37,7 @@ from common.cli import UserError, open_hdf5, read_json
 from common.memory_maps import DiskWatch, MappedFile, will_need
 
 Batch = dict[str, torch.Tensor]
+Batches = Callable[..., Iterator[Batch]]  # to batches from number `start` on
 THREADS = 8  # that read batches ahead of the one that is needed; each waits for the disk alone
 NO_LABELS = "no test episode has actions"  # why a metric is not measured
 
@@ -187,6 +188,11 @@ class Dataset:
     def frames_left(self, t: np.ndarray) -> np.ndarray:
         """How many frames of its episode come after each of t."""
         return self.episode_start[self.episode_of(t) + 1] - 1 - t
+
+    def around(self, t: np.ndarray, offsets: Sequence[int]) -> np.ndarray:
+        """The frames (N, offsets) that lie so many steps after each of t, or the nearest one of its episode."""
+        episode = self.episode_of(t)[:, None]
+        return np.clip(t[:, None] + offsets, self.episode_start[episode], self.episode_start[episode + 1] - 1)
 
     def some(self, most: int, labelled: bool = False) -> np.ndarray:
         """So many transitions, or all if there are fewer; evenly spaced. labelled: only those with an action."""

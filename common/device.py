@@ -58,9 +58,16 @@ def uses_bfloat16(device: torch.device) -> bool:
     return device.type == "cuda" and torch.cuda.is_bf16_supported(including_emulation=False)
 
 
-def autocast(device: torch.device) -> torch.autocast:
-    """Mixed precision on GPUs with native bfloat16, float32 elsewhere."""
-    return torch.autocast(device.type, torch.bfloat16, enabled=uses_bfloat16(device))
+def is_mixed(device: torch.device, cpu_bfloat16: bool) -> bool:
+    """Whether `autocast` computes in bfloat16. A processor that has to emulate it would be several times slower."""
+    if cpu_bfloat16 and device.type == "cpu":
+        return torch.cpu._is_avx512_bf16_supported()
+    return uses_bfloat16(device)
+
+
+def autocast(device: torch.device, cpu_bfloat16: bool = False) -> torch.autocast:
+    """Mixed precision on GPUs with native bfloat16, and with `cpu_bfloat16` on such processors; float32 elsewhere."""
+    return torch.autocast(device.type, torch.bfloat16, enabled=is_mixed(device, cpu_bfloat16))
 
 
 def machine(device: torch.device | None = None) -> str:
@@ -70,7 +77,7 @@ def machine(device: torch.device | None = None) -> str:
     return cpu_name()
 
 
-def describe(device: torch.device, autocasts: bool = True) -> str:
+def describe(device: torch.device, autocasts: bool = True, cpu_bfloat16: bool = False) -> str:
     """Device and precision, such as: cuda (Tesla T4), float32. autocasts: whether the code uses `autocast`."""
-    precision = "bfloat16 autocast" if autocasts and uses_bfloat16(device) else "float32"
+    precision = "bfloat16 autocast" if autocasts and is_mixed(device, cpu_bfloat16) else "float32"
     return f"{device} ({machine(device)}), {precision}"

@@ -14,6 +14,7 @@ import gymnasium
 import numpy as np
 import torch
 from torch import Tensor
+from tqdm import tqdm
 
 from common.cli import UserError
 from common.data import NO_LABELS, Batch, Dataset, ordered
@@ -26,17 +27,27 @@ SEED = 0xE7A1  # of the evaluation episodes: the same for all methods and traini
 # Least squares on n samples of d dimensions inflates the test error by about d / (n - d): a quarter at n = 5 d.
 MIN_SAMPLES_PER_DIMENSION = 5
 VIDEO_EPISODES = 4
+HISTORY = 3  # frames that a policy sees, unless its script has --history
 MIN_VARIANCE = 1e-10  # of actions in [-1, 1]; less is rounding
 
 
 @torch.inference_mode()
 def outputs(
-    function: Callable[[Batch], Tensor], dataset: Dataset, fields: Iterable[str], t: np.ndarray, device: torch.device
+    function: Callable[[Batch], Tensor],
+    dataset: Dataset,
+    fields: Iterable[str],
+    t: np.ndarray,
+    device: torch.device,
+    progress: str = "",
 ) -> Tensor:
-    """`function` (B, ...) of the transitions t (N,), sorted: float32 (N, ...) on the CPU."""
+    """`function` (B, ...) of the transitions t (N,), sorted: float32 (N, ...) on the CPU. progress: a bar's title."""
     torch.manual_seed(SEED)  # for a method that draws random numbers; training sets its own seed in every update
-    with autocast(device):
-        return torch.cat([function(batch).float().cpu() for batch in ordered(dataset, fields, t, device)])
+    results = []
+    with autocast(device), tqdm(None, progress, len(t), unit="frame", disable=None if progress else True) as bar:
+        for batch in ordered(dataset, fields, t, device):
+            results.append(function(batch).float().cpu())
+            bar.update(len(results[-1]))
+    return torch.cat(results)
 
 
 def not_measured(name: str, reason: str) -> dict[str, Any]:
@@ -204,12 +215,13 @@ def rollout(
 ) -> dict[str, Any]:
     """Plays --eval-episodes episodes on held-out backgrounds, --eval-envs side by side, a process each.
 
-    act: uint8 frames (N, 3, H, W, 3), the newest last, to actions (N, A). Returns the returns, their mean, on
+    act: uint8 frames (N, --history, H, W, 3), the newest last, to actions (N, A). Returns the returns, their mean, on
     Meta-World the success rate, and `normalised`. No simulator goes on from recorded videos: there it is `open_loop`.
     video: the file in which to save the first episodes.
     """
+    history = getattr(args, "history", HISTORY)
     if test_set.render == "video":
-        return open_loop(act, test_set, device)
+        return open_loop(act, test_set, device, history)
     from common.intervals import mean_interval, rate_interval  # only here: SciPy and PyAV are slow to import
     from common.video import write_video
 
@@ -223,10 +235,10 @@ def rollout(
     with mock.patch("__main__.__file__", None, create=True), mock.patch("__main__.__spec__", None, create=True):
         vector = gymnasium.vector.AsyncVectorEnv([make] * num_envs, context="spawn")
     with contextlib.closing(vector) as envs:
-        for first in range(0, count, num_envs):
+        for first in tqdm(range(0, count, num_envs), "rollouts", unit="batch", disable=None):
             seeds = [episode_seed(first + i, getattr(args, "eval_seed", 0)) for i in range(num_envs)]
             observation, _ = envs.reset(seed=seeds)
-            frames = np.repeat(observation[name][:, None], 3, axis=1)
+            frames = np.repeat(observation[name][:, None], history, axis=1)
             total, success, running = np.zeros(num_envs), np.zeros(num_envs, bool), np.ones(num_envs, bool)
             while running.any():  # those that have ended go on, but do not count
                 with torch.inference_mode(), autocast(device):
@@ -267,7 +279,9 @@ def normalised(result: dict[str, Any], test_set: Dataset, steps: int | None) -> 
     }
 
 
-def open_loop(act: Callable[[Tensor], Tensor], test_set: Dataset, device: torch.device) -> dict[str, Any]:
+def open_loop(
+    act: Callable[[Tensor], Tensor], test_set: Dataset, device: torch.device, history: int = HISTORY
+) -> dict[str, Any]:
     """Error of the actions on held-out episodes, relative to their variance, and that of repeating the one before.
 
     Both are taken on the labelled transitions that have one before. If these give no value, the policy's takes all.
@@ -289,5 +303,7 @@ def open_loop(act: Callable[[Tensor], Tensor], test_set: Dataset, device: torch.
     else:
         control = not_measured(name, "no test episode has more than one transition")
     t = labelled if control[name] is None else later
-    predicted = outputs(lambda batch: act(batch["frames"][:, :3]), test_set, ["frames"], t, device).numpy()
+    windows = np.array_split(test_set.around(t, range(1 - history, 1)), -(-len(t) // 128))
+    with torch.inference_mode(), autocast(device):
+        predicted = torch.cat([act(test_set.read("frames", each).to(device)).float().cpu() for each in windows]).numpy()
     return error("open_loop", predicted, t) | control

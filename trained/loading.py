@@ -6,14 +6,14 @@ import contextlib
 import importlib.util
 import itertools
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import fields
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 import torch
-from torch import nn
+from torch import Tensor, nn
 
 from common.cli import UserError, read_json
 from common.run import read_checkpoint
@@ -90,11 +90,25 @@ def load_policy_and_decoder(
     if hasattr(script, "policy_and_decoder"):
         policy, decoder = script.policy_and_decoder(args, size, action_dim)
     else:
-        policy = script.Encoder(3 * 3, args.policy_scale, size, args.latent_dim)
+        trunk = [args.encoder] if hasattr(script, "TRUNKS") else []
+        policy = script.Encoder(3 * 3, args.policy_scale, size, args.latent_dim, *trunk)
         decoder = script.ActionDecoder(args.latent_dim, action_dim)
     load_weights(policy, folder / "policy.pt")
     load_weights(decoder, folder / f"decoder-{count}.pt")
     return policy.to(device, memory_format=torch.channels_last), decoder.to(device)  # it rounds as in training
+
+
+def load_actor(folder: Path, script: Any, args: Any, count: int, device: torch.device) -> Callable[[Tensor], Tensor]:
+    """The policy of a method's run for `count` labels: uint8 (B, history, H, W, 3) to actions (B, A) in [-1, 1]."""
+    result = read_json(folder / "result.json")
+    if "region" in result:  # only a HistoryPolicy has one: of --decode-first, or a baseline with --encoder patch
+        network = getattr(script, "skeleton", script).HistoryPolicy  # a baseline's networks are in a module
+        action_dim = read_json(folder / "args.json")["data.action_dim"]
+        policy = network(args, result["region"]["box"], action_dim)
+        load_weights(policy, folder / f"policy-{count}.pt").to(device, memory_format=torch.channels_last)
+        return torch.no_grad()(lambda stacks: policy.act(stacks).clamp(-1, 1))
+    policy, decoder = load_policy_and_decoder(folder, script, args, count, device)
+    return torch.no_grad()(lambda stacks: decoder(script.predict_latents(policy, stacks)).clamp(-1, 1))
 
 
 def load_run(folder: Path, device: str = "auto") -> tuple[Any, Any, nn.Module, int]:

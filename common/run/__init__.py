@@ -37,6 +37,7 @@ from common.system import core_minutes
 FREE = {"stages", "num_labels", "data_dir", "runs_dir", "clips_dir", "variant", "device", "eval_envs", "compile"}
 FREE |= {"log_every", "checkpoint_minutes", "track", "wandb_project_name", "wandb_entity", "capture_video"}
 FREE |= {"shared_cache_dir"}
+PRESETS = ("quick", "laptop")
 
 
 def seed_update(seed: int, step: int) -> None:
@@ -45,10 +46,10 @@ def seed_update(seed: int, step: int) -> None:
 
 
 def difference(args: Any, default: Any) -> str:
-    """What differs from the defaults, such as no-loss-mask_latent-dim=64; quick, or default if nothing does."""
-    parts = ["quick"] if args.quick else []
+    """What differs from the defaults, such as no-loss-mask_latent-dim=64; the preset, or default."""
+    parts = [preset for preset in PRESETS if getattr(args, preset, False)]
     for name, value in vars(args).items():
-        is_named = name not in FREE | {"env", "seed", "quick"} and not isinstance(value, Path)
+        is_named = name not in FREE | {"env", "seed", *PRESETS} and not isinstance(value, Path)
         if is_named and value != getattr(default, name):
             flag = name.replace("_", "-")
             parts.append(f"{'' if value else 'no-'}{flag}" if isinstance(value, bool) else f"{flag}={value}")
@@ -109,7 +110,7 @@ def origin(script: Path, device: torch.device) -> dict[str, Any]:
 
 
 class Run:
-    """default: the arguments of the same --env and --quick without further flags, after which the run is named.
+    """default: the arguments of the same --env and preset without further flags, after which the run is named.
 
     has_lam: False for a baseline, which is finished without a latent action model.
     It may lower the label budgets in `args`: see `shrink_default_budgets`.
@@ -158,7 +159,7 @@ class Run:
             print(f"{self.dir} is finished", flush=True)
             self.close()
         else:
-            computing = describe(device, uses_autocast(Path(script)))
+            computing = describe(device, uses_autocast(Path(script)), getattr(args, "cpu_bfloat16", False))
             print(f"{self.dir} trains on {self.transitions:,} transitions; {computing}", flush=True)
 
     def begin_or_resume(self, script: Path, settings: dict[str, Any], defaults: dict[str, Any]) -> None:

@@ -1,0 +1,106 @@
+"""Data for --decode-first: latent actions with their neighbors, and clips of frames with the actions to clone."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from common import evaluation
+from common.cli import UserError
+from common.data import NO_LABELS, Batch, Dataset, ahead
+
+OFFSETS = (-4, -2, 0, 2, 4)  # of the latent actions that the decoder sees: a torque shows in the steps after it
+CLIP_STEPS = 16  # actions of a clip; its frames are encoded once for all of them
+CHUNK = 4096  # transitions that are decoded at once
+RARE = 0.01  # share of the frames in which the agent may leave the cropped region, on each side
+
+
+def check(args: Any, is_used: bool, switch: str) -> None:
+    """UserError for flags of the policy that are out of range, or that would do nothing without `switch`."""
+    for name in ("history", "policy_batch_size"):
+        if (value := getattr(args, name)) is not None and value < 1:
+            raise UserError(f"--{name.replace('_', '-')} {value}: must be at least 1")
+    if not is_used and (args.crop or args.policy_batch_size or args.history != evaluation.HISTORY):
+        neutral = f"--no-crop --history {evaluation.HISTORY} --policy-batch-size None"
+        raise UserError(f"--crop, --history and --policy-batch-size need {switch}; without it, give {neutral}")
+
+
+class Latents:
+    """The latent actions of a split, inferred once and kept in memory."""
+
+    def __init__(
+        self, encode: Callable[[Batch], Tensor], dataset: Dataset, fields: Iterable[str], device: torch.device
+    ) -> None:
+        self.dataset, self.device = dataset, device
+        self.z = evaluation.outputs(encode, dataset, fields, dataset.transitions, device, progress="latent actions")
+
+    def around(self, t: np.ndarray) -> Tensor:
+        """Those at OFFSETS from the transitions t, or the nearest ones of the episode: (N, len(OFFSETS) d_z)."""
+        rows = np.searchsorted(self.dataset.transitions, self.dataset.around(t, OFFSETS), "right") - 1
+        return self.z[rows].flatten(1)
+
+    @torch.no_grad()
+    def decode(self, decoder: Callable[[Tensor], Tensor], t: np.ndarray) -> np.ndarray:
+        """The actions (N, A) that a decoder infers for the transitions t."""
+        chunks = np.array_split(t, -(-len(t) // CHUNK))
+        return torch.cat([decoder(self.around(chunk).to(self.device)).cpu() for chunk in chunks]).clamp(-1, 1).numpy()
+
+    def error(self, decoder: Callable[[Tensor], Tensor], train_set: Dataset) -> dict[str, Any]:
+        """The NMSE of the decoded actions on this split's labelled transitions."""
+        if not len(t := self.dataset.labelled_transitions):
+            return evaluation.not_measured("nmse", NO_LABELS)
+        error = np.square(self.decode(decoder, t) - self.dataset.rows["action"][t]).mean()
+        return evaluation.relative_error("nmse", error, evaluation.action_variance(train_set), "train")
+
+
+def targets(dataset: Dataset, labelled: np.ndarray, inferred: np.ndarray | None = None) -> np.ndarray:
+    """Actions to clone, a row for each frame: true where labelled, else `inferred` (one for each transition) or NaN."""
+    actions = np.full_like(dataset.rows["action"], np.nan)
+    if inferred is not None:
+        actions[dataset.transitions] = inferred
+    actions[labelled] = dataset.rows["action"][labelled]
+    return actions
+
+
+def clips(dataset: Dataset, actions: np.ndarray, args: Any, device: torch.device, start: int) -> Iterator[Batch]:
+    """Endless batches of random clips from number `start` on, with about --batch-size actions in all.
+
+    `action` (B, CLIP_STEPS, A) is NaN outside the episode and where `actions` is. `frames` (B, F, H, W, 3) are those of
+    these steps, behind --history - 1 earlier ones. The first frame stands in for those before the episode.
+    """
+    known = np.flatnonzero(~np.isnan(actions[:, 0]))
+    steps = range(-CLIP_STEPS // 2, CLIP_STEPS // 2)
+
+    def load(number: int) -> Batch:
+        t = np.sort(np.random.default_rng([args.seed, number]).choice(known, -(-args.batch_size // CLIP_STEPS)))
+        index = dataset.around(t, range(steps.start - args.history + 1, steps.stop))
+        now = index[:, -CLIP_STEPS:]
+        action = np.where((now == t[:, None] + steps)[..., None], actions[now], np.float32("nan"))
+        return {"frames": dataset.read("frames", index, pin=device.type == "cuda"), "action": torch.from_numpy(action)}
+
+    return ahead(load, itertools.count(start), device)
+
+
+def region(dataset: Dataset, crop: bool) -> dict[str, list[int]]:
+    """What a policy sees of a frame: `box` is top, left, height and width. crop: only where the agent's masks lie."""
+    size = dataset.image_size
+    if not crop:
+        return {"box": [0, 0, size, size]}
+    packed = dataset.read("masks", dataset.some(5000)[:, None]).numpy()
+    masks = np.unpackbits(packed, axis=-1).reshape(-1, size, size)
+    if not masks.any():
+        raise UserError(f"--crop: the {dataset.mask_source} masks of {dataset.folder} are empty")
+    starts, lengths = [], []
+    for is_covered in (masks.any(2), masks.any(1)):
+        is_covered = is_covered[is_covered.any(1)]
+        first = int(np.quantile(is_covered.argmax(1), RARE))
+        stop = size - int(np.quantile(is_covered[:, ::-1].argmax(1), RARE))
+        length = min(size, -(-(stop - first + size // 16) // 8) * 8)  # a margin for the floor, and whole cells of 8
+        starts.append(int(np.clip((first + stop - length + 1) // 2, 0, size - length)))
+        lengths.append(length)
+    return {"box": [*starts, *lengths]}
