@@ -563,10 +563,16 @@ def train_lam(run: Run, args: Args, model: nn.Module, batches: Batches, train_se
         latents = partial(encode, model, args=args)
         return evaluation.probe(latents, train_set, test_set, FIELDS, device, most=max_samples, control=control)
 
+    def interim_probe() -> dict[str, Any]:
+        model.eval()  # else batch norm would learn from held-out frames
+        metrics = probe(args.probe_size, control=False)
+        model.train()
+        return metrics
+
     model.eval()
     draw()  # of an untrained model: so that an error in it shows now, not after training
     run.once("untrained", probe)
-    train(run, args, "lam", model, partial(lam_loss, model, args=args), batches, lambda: probe(args.probe_size, False))
+    train(run, args, "lam", model, partial(lam_loss, model, args=args), batches, interim_probe)
     run.once("trained", probe)
     draw()
 

@@ -30,6 +30,10 @@ SCRIPTS = {
     "baselines.bc": (1, "--encoder strided --swap-backgrounds"),
     "baselines.idm": (2, ""),
 }
+LAPTOP = {
+    "masklam": (3, f"{tiny_runs.DECODE_FIRST} --cpu-bfloat16"),
+    "baselines.idm": (2, f"{tiny_runs.CLIPS} --input-mask"),
+}
 FAST = ("masklam", "keypoint_policy")
 EACH_SCRIPT = [pytest.param(name, marks=() if name in FAST else pytest.mark.slow) for name in SCRIPTS]
 
@@ -96,6 +100,14 @@ def test_the_papers_size_on_a_fake_gpu(script, paper_data, losses):
     assert [(loss.device, loss.dtype) for loss in losses] == [(fake_gpu.CUDA, torch.float32)] * stages
 
 
+@pytest.mark.filterwarnings("ignore:.*copying from a non-meta parameter")
+@pytest.mark.parametrize("script", LAPTOP)
+def test_the_laptop_flags_on_a_fake_gpu(script, data_dir, losses):
+    stages, flags = LAPTOP[script]
+    run_main(script, data_dir, 1, f"--quick --device meta {flags}")
+    assert [(loss.device, loss.dtype) for loss in losses] == [(fake_gpu.CUDA, torch.float32)] * stages
+
+
 @pytest.mark.usefixtures("losses")
 def test_label_actions_on_a_fake_gpu(tmp_path):
     data_dir = planted.write(tmp_path, train=6, test=2)
@@ -141,6 +153,14 @@ def test_each_stage_compiles_to_one_graph(script, data_dir, folder, graphs):
     flags += " --augment" * (script == "laom_labels")  # which --quick turns off
     flags += " --batch-size 4" * (script != "keypoint_policy")
     run_main(script, data_dir, 3, f"--quick --device cpu {tiny_runs.SCRIPTS.get(script, '')} {flags}")
+    assert len(graphs) == stages
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("script", LAPTOP)
+def test_each_stage_of_the_laptop_flags_compiles_to_one_graph(script, data_dir, graphs):
+    stages, flags = LAPTOP[script]
+    run_main(script, data_dir, 3, f"--quick --device cpu --batch-size 4 {flags}")
     assert len(graphs) == stages
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import tyro
 
-from common.cli import env_and_quick
+from common.cli import env_and_presets
 from common.run import difference
 
 ROOT = Path(__file__).parents[1]
@@ -24,6 +24,11 @@ COMMANDS = {
         r"^(?:\w+=\S+ )*python ((?:\w+\.py|-m ).*)", page.read_text().replace("\\\n", ""), re.MULTILINE
     )
 }
+
+
+def defaults(module, words):
+    env, quick, laptop = env_and_presets(words, module.Args.env)
+    return module.defaults(env, quick, laptop) if laptop else module.defaults(env, quick)
 
 
 def parse(command: str) -> None:
@@ -46,7 +51,7 @@ def parse(command: str) -> None:
         for run in {run.partition(" --")[0]: run for run in runs}.values():  # one of each script
             parse(run)
     elif hasattr(module, "defaults"):
-        tyro.cli(module.Args, args=words, default=module.defaults(*env_and_quick(words, module.Args.env)))
+        tyro.cli(module.Args, args=words, default=defaults(module, words))
     elif hasattr(module, "Args"):
         tyro.cli(module.Args, args=words)
     else:
@@ -85,7 +90,7 @@ def test_the_readme_compares_runs_that_its_earlier_commands_wrote():
         name = script.removesuffix(".py")
         if name in ("masklam", "mine", "lapo"):
             module = importlib.import_module("masklam" if name == "mine" else name)
-            default = module.defaults(*env_and_quick(words, module.Args.env))
+            default = defaults(module, words)
             args = tyro.cli(module.Args, args=words, default=default)
             written.add(f"runs/{name}/{args.env}/{args.variant or difference(args, default)}/seed{args.seed}")
         elif "--compare" in words:

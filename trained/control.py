@@ -19,7 +19,7 @@ from common.robot.scene import MIN_MATCH, Scene, Tracker
 from common.robot.sources import dataset_frame
 from trained.global_state import keep_global_state
 from trained.inference import STACK
-from trained.loading import load_policy_and_decoder, load_script, load_weights
+from trained.loading import load_actor, load_script, load_weights
 
 
 class Controller:
@@ -134,9 +134,8 @@ def load_policy(
     count = finished_budget(folder, num_labels)
     result = read_json(folder / "result.json")
     script, args = load_script(folder, result, str(device))
-    if "trained" in result:
-        latent_policy, decoder = load_policy_and_decoder(folder, script, args, count, device)
-        return torch.no_grad()(lambda stacks: decoder(script.predict_latents(latent_policy, stacks)).clamp(-1, 1))
+    if "trained" in result or "region" in result:
+        return load_actor(folder, script, args, count, device)
     if f"policy-{count}" not in result["stages"]:  # keypoint_policy.py, which trains a single policy
         policy = script.Policy(args, meta["image_size"], meta["action_dim"])
         return load_weights(policy, folder / "policy.pt").to(device)

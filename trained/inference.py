@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import cached_property
 from pathlib import Path
 
 import numpy as np
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 
 from common.cli import UserError, read_json
 from common.data import stored_name
 from common.device import choose_device
 from segmentation.student import Student, load_student
 from trained.global_state import keep_global_state
-from trained.loading import load_policy_and_decoder, load_run
+from trained.loading import load_actor, load_run
 
 BATCH_SIZE = 128
 STACK = np.arange(-2, 1)  # the frames that a latent action model sees at time t, relative to t
@@ -82,8 +83,7 @@ class TrainedRun:
         if stacks.dtype != torch.uint8 or stacks.shape[1:] != (self.history, size, size, 3):
             expected = f"uint8 frame stacks of shape (B, {self.history}, {size}, {size}, 3)"
             raise UserError(f"{self.folder} takes {expected}, not {stacks.dtype} {tuple(stacks.shape)}")
-        policy, decoder = self._policy_and_decoder
-        return decoder(self.script.predict_latents(policy, stacks)).clamp(-1, 1)
+        return self._actor(stacks)
 
     def masks(self, frames: np.ndarray) -> np.ndarray:
         """The distilled segmenter's masks of the agent: bool (T, H, W)."""
@@ -103,7 +103,7 @@ class TrainedRun:
 
     @cached_property
     @keep_global_state()
-    def _policy_and_decoder(self) -> tuple[nn.Module, nn.Module]:
+    def _actor(self) -> Callable[[Tensor], Tensor]:
         if not self._settings["data.action_dim"]:
             raise UserError(f"{self.folder} has no action decoder, since its dataset has no actions")
         result = read_json(self.folder / "result.json")
@@ -113,7 +113,7 @@ class TrainedRun:
         count = budgets[-1] if self._num_labels is None else self._num_labels
         if count not in budgets:
             raise UserError(f"{self.folder} has no action decoder for {count} labels, only for {budgets}")
-        return load_policy_and_decoder(self.folder, self.script, self.args, count, self.device)
+        return load_actor(self.folder, self.script, self.args, count, self.device)
 
     @cached_property
     @keep_global_state()

@@ -20,19 +20,23 @@ from common.data import Dataset
 
 
 def test_networks_and_training_loop_are_the_methods():
-    for name in ("ResidualBlock", "Impala", "Encoder", "ActionDecoder", "orthogonal_init", "schedule", "train"):
+    networks = ("ResidualBlock", "Impala", "Patches", "Encoder", "ActionDecoder", "HistoryPolicy")
+    for name in (*networks, "orthogonal_init", "schedule", "train", "clone_actions"):
         assert inspect.getsource(getattr(skeleton, name)) == inspect.getsource(getattr(masklam, name))
     for name in ("random_overlay", "random_shift", "StridedEncoder"):
         assert inspect.getsource(getattr(skeleton, name)) == inspect.getsource(getattr(linear_lam, name))
 
 
 @pytest.mark.parametrize("env", ["cheetah-run", "push"])
-@pytest.mark.parametrize("quick", [False, True])
-def test_defaults_are_the_methods(env, quick):
-    expected = {name.replace("lam_", "idm_"): value for name, value in vars(masklam.defaults(env, quick)).items()}
-    expected |= {"encoder": "impala", "swap_backgrounds": False}
+@pytest.mark.parametrize(("quick", "laptop"), [(False, False), (True, False), (False, True)])
+def test_defaults_are_the_methods(env, quick, laptop):
+    method = masklam.defaults(env, quick, laptop)
+    expected = {name.replace("lam_", "idm_"): value for name, value in vars(method).items()}
+    expected |= {"swap_backgrounds": False}
+    if laptop:  # an update without an FDM takes half as long
+        expected |= {"idm_updates": 2 * method.lam_updates, "input_mask": True}
     for baseline in (bc, idm):
-        assert vars(baseline.defaults(env, quick)).items() <= expected.items()
+        assert vars(baseline.defaults(env, quick, laptop)).items() <= expected.items()
 
 
 @pytest.mark.parametrize("script", BASELINES)

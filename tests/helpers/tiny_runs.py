@@ -28,6 +28,8 @@ TINY_BASELINE = (
     "--log-every 5 --checkpoint-minutes 0"
 )
 BASELINES = {"baselines.bc": TINY_BASELINE, "baselines.idm": f"{TINY_BASELINE} --idm-updates 20"}
+CLIPS = "--encoder patch --history 4 --crop --policy-batch-size 32"
+DECODE_FIRST = f"{CLIPS} --decode-first"
 
 
 def parse(script: str, *flags: str) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import hashlib
 import http.server
@@ -457,3 +458,22 @@ def test_draft_quality_changes_only_a_few_pixels_of_meshes(name):
         changed = (fast["clean/observation"] != draft["clean/observation"]).any(-1)
         assert not changed[~union].any()
         assert changed.any() == (name == "door-open")  # the cheetah has no meshes
+
+
+@pytest.mark.parametrize("name", ["cheetah-run", "push"])
+def test_smooth_quality_averages_a_frame_of_twice_the_size(name):
+    def first(quality, size):
+        with contextlib.closing(fast_env(name, quality=quality, image_size=size, renders=("clean",))) as env:
+            return env.reset(seed=0)[0]
+
+    smooth, fast, large = first("smooth", 32), first("fast", 32), first("fast", 64)
+    averaged = large["clean/observation"].reshape(32, 2, 32, 2, 3).mean((1, 3))
+    np.testing.assert_allclose(smooth["clean/observation"], averaged, atol=1)
+    assert abs(fast["clean/observation"] - averaged).max() > 20
+    np.testing.assert_array_equal(smooth["clean/mask"], fast["clean/mask"])
+
+
+def test_there_are_as_many_synthetic_clips_as_asked_for():
+    for asked, count in {None: 4, 0: 16, 40: 40}.items():
+        clips = load_clips(DistractorConfig("synthetic", num_videos=asked), TASKS["cheetah-run"], "train", 16)
+        assert [clip.name for clip in clips] == [f"synthetic-train-{number:02d}" for number in range(count)]

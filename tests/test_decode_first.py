@@ -1,0 +1,219 @@
+"""The flags of --laptop: cheap networks, decoding first, the policy's history and crop, and bfloat16."""
+
+import importlib
+import shutil
+
+import h5py
+import numpy as np
+import planted
+import pytest
+import tiny_runs
+import torch
+from kills import kill_while_writing
+from tiny_runs import CLIPS, DECODE_FIRST
+
+import evaluate
+import label_actions
+import make_dataset
+import masklam
+from common import cloning, device
+from common.cli import UserError, env_and_presets, read_json
+from common.data import Dataset
+from common.run import difference
+from trained.control import Controller
+from trained.inference import TrainedRun
+
+CPU = torch.device("cpu")
+SHORT = "--lam-updates 2 --decoder-updates 2 --policy-updates 2"
+
+
+def run(script, folder, flags):
+    tiny_runs.run(script, folder, *f"--variant x {flags}".split())
+    [run_dir] = folder.glob(f"runs/{script.rpartition('.')[2]}/*/x/seed1")
+    return run_dir
+
+
+def weights(run_dir, stage):
+    return torch.load(run_dir / f"{stage}.pt")["model"]
+
+
+@pytest.fixture(scope="module")
+def finished(tmp_path_factory):
+    """A run on actions that equal the square's position."""
+    folder = tmp_path_factory.mktemp("finished")
+    data_dir = planted.write(folder / "data", train=40, test=4, size=16, plain=True)
+    for path in data_dir.glob("planted/*/*.h5"):
+        with h5py.File(path, "r+") as file:
+            action = file["action"][:]
+            file["action"][:] = np.nan_to_num(np.roll(action, 1, axis=0)) + 0 * action
+    schedule = "--lam-updates 30 --decoder-updates 150 --policy-updates 100 --policy-lr 3e-3 --checkpoint-minutes 9"
+    flags = f"--env planted --data-dir {data_dir} {DECODE_FIRST} {schedule} --num-labels 300 --max-offset 1"
+    return run("masklam", folder, f"{flags} --predict-mask 1 --latent-tanh --policy-batch-size 64")
+
+
+def test_decoder_and_policy_learn(finished):
+    result = read_json(finished / "result.json")
+    assert result["decoder-300"]["nmse"] < 0.6
+    assert result["policy-300"]["open_loop"] < 0.6
+
+
+def test_the_tools_take_such_a_run(finished):
+    result = read_json(finished / "result.json")
+    data_dir = finished.parents[4] / "data"
+    test_set = Dataset(data_dir, "planted", "test")
+    frames = np.asarray(test_set.shards[0]["video/observation"][:11])
+    actions = TrainedRun(finished, "cpu").actions(frames)
+    controller = Controller(finished, "cpu")
+    np.testing.assert_allclose([controller(frame) for frame in frames], actions, atol=1e-5)
+
+    # The whole episode as one clip, as in training.
+    policy = masklam.HistoryPolicy(tiny_runs.parse("masklam", *DECODE_FIRST.split()), result["region"]["box"], 2)
+    policy.load_state_dict(weights(finished, "policy-300"))
+    clip = torch.from_numpy(frames[[0, 0, 0, *range(11)]])
+    np.testing.assert_allclose(policy.eval()(clip[None])[0].detach().clamp(-1, 1), actions, atol=1e-5)
+
+    again = evaluate.main(evaluate.Args(finished, device="cpu"))
+    assert again["open_loop"] == pytest.approx(result["policy-300"]["open_loop"], abs=0.01)
+    label_actions.main(label_actions.Args("planted", latents=finished, num_labels=300, data_dir=data_dir))
+    assert read_json(data_dir / "planted/actions-inferred.quality.json")["test_nmse"] < 0.8
+
+
+SCRIPTS = [pytest.param(name, marks=pytest.mark.slow) for name in ("laom_labels", "laof", "lapo_slots")]
+
+
+@pytest.mark.parametrize("script", ["lapo", *SCRIPTS])
+def test_every_method_decodes_first(script, folder, data_dir, tmp_path):
+    (tmp_path / "raft.pth").symlink_to(folder / "raft.pth")
+    run_dir = run(script, tmp_path, f"--env planted --data-dir {data_dir} {DECODE_FIRST} {SHORT} --batch-size 4")
+    assert read_json(run_dir / "result.json")["policy-100"]["open_loop"] > 0
+    assert TrainedRun(run_dir, "cpu").actions(np.zeros((2, 32, 32, 3), np.uint8)).shape == (2, 2)
+
+
+def test_cheap_networks_in_the_papers_order(data_dir, tmp_path):
+    run_dir = run("masklam", tmp_path, f"--env planted --data-dir {data_dir} --encoder patch {SHORT}")
+    assert weights(run_dir, "policy")["0.0.weight"].shape[2:] == (4, 4)
+    assert TrainedRun(run_dir, "cpu").actions(np.zeros((2, 32, 32, 3), np.uint8)).shape == (2, 2)
+
+
+@pytest.mark.parametrize(
+    ("script", "flags"),
+    [
+        ("masklam", f"{DECODE_FIRST} {SHORT}"),
+        ("baselines.bc", f"{CLIPS} --policy-updates 2"),
+        ("baselines.idm", f"{CLIPS} --policy-updates 2 --idm-updates 2 --input-mask"),
+    ],
+)
+def test_only_the_labelled_actions_count(script, flags, tmp_path):
+    """With all others negated, the policy stays the same to the bit; with the labelled ones too, it does not."""
+    data_dir = planted.write(tmp_path / "data", train=3, test=1, size=16, shards=1)
+    train_set = Dataset(data_dir, "planted", "train")
+    unlabelled = np.setdiff1d(train_set.transitions, train_set.labelled(10, seed=1))
+    policies = []
+    for name, negated in {"none": [], "unlabelled": unlabelled, "all": train_set.transitions}.items():
+        shutil.copytree(data_dir, tmp_path / name / "data")
+        with h5py.File(tmp_path / name / "data/planted/train/00000.h5", "r+") as file:
+            file["action"][negated] *= -1
+        run_dir = run(script, tmp_path / name, f"--env planted --num-labels 10 {flags}")
+        policies.append(torch.cat([each.flatten() for each in weights(run_dir, "policy-10").values()]))
+    assert policies[0].equal(policies[1]) and not policies[0].equal(policies[2])
+    assert Controller(run_dir, "cpu")(np.zeros((16, 16, 3), np.uint8)).shape == (2,)
+
+
+@pytest.mark.slow
+def test_a_killed_run_ends_with_the_same_bits(data_dir, tmp_path):
+    schedule = "--lam-updates 4 --decoder-updates 4 --policy-updates 4"
+    flags = f"--env planted --data-dir {data_dir} {DECODE_FIRST} {schedule} --cpu-bfloat16"
+    stages = ("lam", "decoder-100", "policy-100")
+    for name in ("whole", "killed"):
+        (tmp_path / name).mkdir()
+    for stage in stages:
+        words = f"{tiny_runs.TINY} {flags} --variant x".split()
+        kill_while_writing("masklam.py", words, tmp_path / "killed", f"{stage}.pt", after=2)
+    whole, killed = (run("masklam", tmp_path / name, flags) for name in ("whole", "killed"))
+    for stage in stages:
+        torch.testing.assert_close(weights(killed, stage), weights(whole, stage), rtol=0, atol=0)
+    assert weights(whole, "lam")["idm.0.1.num_batches_tracked"] == 4, "the probes leave batch norm alone"
+
+
+def test_rollouts_hand_the_policy_its_history(tmp_path, monkeypatch):
+    sizes = {"train_transitions": 20, "test_transitions": 10, "episode_length": 10, "image_size": 16, "num_videos": 1}
+    args = vars(make_dataset.defaults("cheetah-run", False, laptop=True)) | sizes
+    make_dataset.main(make_dataset.Args(**args | {"workers": 1, "data_dir": tmp_path / "data"}))
+    seen, act = [], masklam.HistoryPolicy.act
+    monkeypatch.setattr(masklam.HistoryPolicy, "act", lambda self, frames: act(self, seen.append(frames) or frames))
+    run_dir = run("masklam", tmp_path, f"{DECODE_FIRST} {SHORT} --num-labels 10")
+    assert len(seen) == 10 and seen[0].shape == (1, 4, 16, 16, 3)
+    assert seen[7][0, 0].equal(seen[4][0, -1]) and not seen[7][0, 0].equal(seen[5][0, -1])
+    recorded = read_json(run_dir / "result.json")["policy-10"]["returns"]
+    monkeypatch.chdir(tmp_path)
+    assert evaluate.main(evaluate.Args(run_dir, device="cpu"))["returns"] == pytest.approx(recorded)
+
+
+def test_clips_pair_each_frame_with_its_action(data_dir):
+    dataset = Dataset(data_dir, "planted", "train")
+    numbers = np.arange(dataset.shard_start[-1], dtype=np.float32)[:, None]
+    numbers[dataset.episode_start[1:] - 1] = np.nan
+    args = masklam.Args(history=5, batch_size=100 * cloning.CLIP_STEPS)
+    batch = next(cloning.clips(dataset, numbers, args, CPU, start=0))
+    assert batch["action"].isnan().any()
+    for frames, actions in zip(batch["frames"], batch["action"][..., 0]):
+        steps = np.flatnonzero(~actions.isnan().numpy())
+        t = actions[steps].long().numpy()
+        assert (np.diff(t) == 1).all() and len(set(dataset.episode_of(t))) == 1
+        first = dataset.episode_start[dataset.episode_of(t[0])]
+        expected = dataset.read("frames", np.maximum(t[:, None] + np.arange(-4, 1), first))
+        assert frames[steps[:, None] + np.arange(5)].equal(expected)
+
+
+def test_the_decoders_context_stays_in_the_episode(data_dir):
+    dataset = Dataset(data_dir, "planted", "train")
+    dataset.rows["t"] = np.arange(dataset.shard_start[-1])[:, None]
+    latents = cloning.Latents(lambda batch: batch["t"], dataset, ["t"], CPU)
+    expected = [[20, 22, 24, 24, 24], [26, 26, 26, 28, 30], [36, 38, 40, 42, 44]]
+    assert latents.around(np.array([24, 26, 40])).tolist() == expected
+
+
+def test_the_region_holds_the_agent_but_not_a_stray_mask(tmp_path):
+    data_dir = planted.write(tmp_path, train=8, test=1, size=64, shards=1)
+    masks = np.zeros((8 * 26, 64, 64), bool)
+    masks[:, 30:50, 2:12] = masks[100:, 30:50, 20:27] = masks[0, 0, 63] = True
+    with h5py.File(data_dir / "planted/train/00000.h5", "r+") as file:
+        file["video/mask"][:] = np.packbits(masks.reshape(len(masks), -1), axis=1)
+    dataset = Dataset(data_dir, "planted", "train")
+    assert cloning.region(dataset, crop=True) == {"box": [28, 0, 24, 32]}
+    assert cloning.region(dataset, crop=False) == {"box": [0, 0, 64, 64]}
+
+
+@pytest.mark.parametrize(("is_native", "flag"), [(True, True), (True, False), (False, True)])
+def test_bfloat16_needs_the_flag_and_the_processor(is_native, flag, data_dir, tmp_path, monkeypatch, capsys):
+    assert isinstance(torch.cpu._is_avx512_bf16_supported(), bool)
+    monkeypatch.setattr(torch.cpu, "_is_avx512_bf16_supported", lambda: is_native)
+    mixed, loss = [], masklam.lam_loss
+    monkeypatch.setattr(
+        masklam, "lam_loss", lambda *a, **k: mixed.append(torch.is_autocast_enabled("cpu")) or loss(*a, **k)
+    )
+    flags = f"--env planted --data-dir {data_dir} --encoder patch --stages lam --lam-updates 1"
+    run("masklam", tmp_path, flags + " --cpu-bfloat16" * flag)
+    assert mixed == [is_native and flag]
+    assert ("bfloat16 autocast" in capsys.readouterr().out) == (is_native and flag)
+    with device.autocast(CPU):  # as released scripts call it
+        assert not torch.is_autocast_enabled("cpu")
+
+
+@pytest.mark.parametrize("script", ["lapo", "masklam", "laom_labels", "laof", "lapo_slots"])
+def test_the_preset_names_its_runs_and_crops_only_the_control_suite(script):
+    defaults = importlib.import_module(script).defaults
+    args = defaults(*env_and_presets(["--laptop"], "cheetah-run"))
+    assert args.decode_first and args.crop and difference(args, args) == "laptop"
+    assert not defaults("push", False, True).crop and not defaults("mine", False, True).crop
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [("--history 5", "need --decode-first"), ("--decode-first --history 0", "--history 0: must be at least 1")],
+)
+def test_mistakes_show_before_training(flags, message, data_dir, tmp_path):
+    with pytest.raises(UserError, match=message):
+        run("masklam", tmp_path, f"--env planted --data-dir {data_dir} {flags}")
+    with pytest.raises(UserError, match="two presets"):
+        env_and_presets(["--quick", "--laptop"], "cheetah-run")
