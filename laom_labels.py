@@ -187,7 +187,7 @@ def schedule(args: Args, stage: str, step: int, updates: int) -> float:
 LAPTOP = {"encoder": "patch", "decode_first": True, "history": 8, "crop": True, "cpu_bfloat16": True}
 LAPTOP |= {"batch_size": 64, "lam_updates": 3000, "lam_lr": 2e-3, "decoder_updates": 8000, "num_labels": (20_000,)}
 LAPTOP |= {"policy_scale": 2, "policy_batch_size": 128, "policy_updates": 30_000, "policy_lr": 3e-3}
-LAPTOP |= {"probe_size": 1000, "eval_episodes": 20, "eval_envs": 10, "log_every": 500, "checkpoint_minutes": 1}
+LAPTOP |= {"probe_size": 500, "eval_episodes": 20, "eval_envs": 10, "log_every": 500, "checkpoint_minutes": 1}
 
 
 def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
@@ -225,13 +225,21 @@ class Impala(nn.Sequential):
         super().__init__(*layers)
 
 
-class Patches(nn.Sequential):
+class Patches(nn.Module):
     """A cheap trunk with the shapes of IMPALA's: patches of 4 x 4 pixels, then one strided convolution."""
 
     def __init__(self, in_channels: int, scale: int) -> None:
-        first = nn.Conv2d(in_channels, 16 * scale, 4, stride=4, bias=False)
+        super().__init__()
+        self.embedding = nn.Conv2d(in_channels, 16 * scale, 4, stride=4, bias=False)
         second = nn.Conv2d(16 * scale, 32 * scale, 3, stride=2, padding=1, bias=False)
-        super().__init__(first, nn.BatchNorm2d(16 * scale), nn.ReLU(), second, nn.BatchNorm2d(32 * scale), nn.ReLU())
+        self.layers = nn.Sequential(
+            nn.BatchNorm2d(16 * scale), nn.ReLU(), second, nn.BatchNorm2d(32 * scale), nn.ReLU()
+        )
+
+    def forward(self, x: Tensor) -> Tensor:
+        # A channels-last weight would have a stack of frames transposed, which takes longer than the convolution.
+        x = F.conv2d(x, self.embedding.weight.contiguous(), stride=4)
+        return self.layers(x.contiguous(memory_format=torch.channels_last))
 
 
 TRUNKS = {"impala": Impala, "patch": Patches}

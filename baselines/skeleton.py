@@ -51,13 +51,21 @@ class Impala(nn.Sequential):
         super().__init__(*layers)
 
 
-class Patches(nn.Sequential):
+class Patches(nn.Module):
     """A cheap trunk with the shapes of IMPALA's: patches of 4 x 4 pixels, then one strided convolution."""
 
     def __init__(self, in_channels: int, scale: int) -> None:
-        first = nn.Conv2d(in_channels, 16 * scale, 4, stride=4, bias=False)
+        super().__init__()
+        self.embedding = nn.Conv2d(in_channels, 16 * scale, 4, stride=4, bias=False)
         second = nn.Conv2d(16 * scale, 32 * scale, 3, stride=2, padding=1, bias=False)
-        super().__init__(first, nn.BatchNorm2d(16 * scale), nn.ReLU(), second, nn.BatchNorm2d(32 * scale), nn.ReLU())
+        self.layers = nn.Sequential(
+            nn.BatchNorm2d(16 * scale), nn.ReLU(), second, nn.BatchNorm2d(32 * scale), nn.ReLU()
+        )
+
+    def forward(self, x: Tensor) -> Tensor:
+        # A channels-last weight would have a stack of frames transposed, which takes longer than the convolution.
+        x = F.conv2d(x, self.embedding.weight.contiguous(), stride=4)
+        return self.layers(x.contiguous(memory_format=torch.channels_last))
 
 
 TRUNKS = {"impala": Impala, "patch": Patches}

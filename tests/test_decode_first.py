@@ -91,7 +91,7 @@ def test_every_method_decodes_first(script, folder, data_dir, tmp_path):
 
 def test_cheap_networks_in_the_papers_order(data_dir, tmp_path):
     run_dir = run("masklam", tmp_path, f"--env planted --data-dir {data_dir} --encoder patch {SHORT}")
-    assert weights(run_dir, "policy")["0.0.weight"].shape[2:] == (4, 4)
+    assert weights(run_dir, "policy")["0.embedding.weight"].shape[2:] == (4, 4)
     assert TrainedRun(run_dir, "cpu").actions(np.zeros((2, 32, 32, 3), np.uint8)).shape == (2, 2)
 
 
@@ -132,7 +132,7 @@ def test_a_killed_run_ends_with_the_same_bits(data_dir, tmp_path):
     whole, killed = (run("masklam", tmp_path / name, flags) for name in ("whole", "killed"))
     for stage in stages:
         torch.testing.assert_close(weights(killed, stage), weights(whole, stage), rtol=0, atol=0)
-    assert weights(whole, "lam")["idm.0.1.num_batches_tracked"] == 4, "the probes leave batch norm alone"
+    assert weights(whole, "lam")["idm.0.layers.0.num_batches_tracked"] == 4, "the probes leave batch norm alone"
 
 
 def test_rollouts_hand_the_policy_its_history(tmp_path, monkeypatch):
