@@ -2,17 +2,17 @@
 PYTHON ?= python3
 BIN := .venv/bin
 INSTALLED := .venv/installed
-QUICK := --env cheetah-run --quick --data-dir data/quickstart
-# The quick start's masks. sam: distilled from SAM 2.1; gt: the simulator's, which need no download.
+# The quick start is --laptop with fewer videos and updates.
+START := --env cheetah-run --data-dir data/start
+SHORTER := --laptop --lam-updates 1000 --decoder-updates 4000 --policy-updates 8000 --eval-episodes 10
+# Its masks. sam: distilled from SAM 2.1; gt: the simulator's, which need no download.
 MASKS ?= sam
-LAPO_RUN := runs/lapo/cheetah-run/quick
-MASKLAM_RUN := runs/masklam/cheetah-run/quick
-LAPO_SEED := $(LAPO_RUN)/seed1
-MASKLAM_SEED := $(MASKLAM_RUN)$(if $(filter sam,$(MASKS)),_mask-source=sam)/seed1
+LAPO_RUN := runs/lapo/cheetah-run/quickstart/seed1
+MASKLAM_RUN := runs/masklam/cheetah-run/quickstart-$(MASKS)/seed1
 LAPO_LOG := runs/logs/quickstart-lapo.log
-MASKS_FIGURE := data/quickstart/cheetah-run/$(if $(filter sam,$(MASKS)),sam,episodes).png
-# As long as the longest stage, so that each logs only at its tenths.
-FEW_LINES := --log-every 2000
+MASKS_FIGURE := data/start/cheetah-run/$(if $(filter sam,$(MASKS)),sam,episodes).png
+VIDEO := runs/quickstart.mp4
+SEED ?= 1
 # Threads of each of the quick start's two parallel jobs.
 HALF_THE_CORES = OMP_NUM_THREADS=$$(( ($$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1) / 2 ))
 
@@ -23,7 +23,7 @@ endif
 # Threads that wait for their turn in a loop would slow down whatever else runs on the machine, and be slowed down by it.
 export OMP_WAIT_POLICY = passive
 
-.PHONY: install quickstart quickstart-lapo quickstart-masklam demo policy test test-all lint clean
+.PHONY: install quickstart quickstart-lapo quickstart-masklam cheetah demo policy test test-all lint clean
 
 install: $(INSTALLED)
 
@@ -39,29 +39,39 @@ quickstart: $(INSTALLED)
 ifeq ($(MASKS),sam)
 	@$(BIN)/python -c 'from segmentation.weights import download; download("without SAM, run: make quickstart MASKS=gt")'
 endif
-	@printf '\n[1/4] Rendering cheetah-run with moving backgrounds (about 1 minute)\n'
-	$(BIN)/python make_dataset.py $(QUICK) --backgrounds synthetic
+	@printf '\n[1/4] Rendering cheetah-run with moving backgrounds (about 3 minutes)\n'
+	$(BIN)/python make_dataset.py $(START) --laptop --train-transitions 65000 --test-transitions 5000
 	@$(MAKE) --no-print-directory --jobs 2 quickstart-lapo quickstart-masklam
 	@printf '\n[4/4] Comparing the two (seconds). Lower is better for NMSE and the background share\n'
-	$(BIN)/python make_figures.py --compare $(LAPO_SEED) $(MASKLAM_SEED)
-	@printf '\nOpen %s for the masks, and %s and %s for the predicted frames\n' \
-	    $(MASKS_FIGURE) $(LAPO_SEED)/world_model.png $(MASKLAM_SEED)/world_model.png
+	$(BIN)/python make_figures.py --compare $(LAPO_RUN) $(MASKLAM_RUN)
+	$(BIN)/python -m benchmarks.animation $(LAPO_RUN) --others $(MASKLAM_RUN) --titles LAPO MaskLAM \
+	    --side-by-side --episodes 1 --steps 1000 --output $(VIDEO)
+	@printf '\nOpen %s for both cheetahs, %s for the masks, and %s for the predicted frames\n' \
+	    $(VIDEO) $(MASKS_FIGURE) $(MASKLAM_RUN)/world_model.png
 
 quickstart-lapo:
 	@mkdir -p $(dir $(LAPO_LOG))
-	@$(HALF_THE_CORES) $(BIN)/python lapo.py $(QUICK) $(FEW_LINES) >$(LAPO_LOG) 2>&1 || { tail -n 20 $(LAPO_LOG); exit 1; }
+	@$(HALF_THE_CORES) $(BIN)/python lapo.py $(START) $(SHORTER) --variant quickstart >$(LAPO_LOG) 2>&1 || { tail -n 20 $(LAPO_LOG); exit 1; }
 	@sed -n '/saved script/p' $(LAPO_LOG)
 
 # MaskLAM starts later than LAPO, and takes over its cores when it ends.
 quickstart-masklam:
 ifeq ($(MASKS),sam)
 	@printf '\n[2/4] Distilling masks from SAM 2.1 (about 7 minutes). Meanwhile LAPO trains: $(LAPO_LOG)\n'
-	$(HALF_THE_CORES) $(BIN)/python make_masks.py --env cheetah-run --data-dir data/quickstart --render distractor --distill
+	$(HALF_THE_CORES) $(BIN)/python make_masks.py $(START) --distill
 else
 	@printf '\n[2/4] Taking the masks of the simulator. LAPO trains beside the next step: $(LAPO_LOG)\n'
 endif
-	@printf '\n[3/4] Training MaskLAM: latent actions, policy, action decoder and rollouts (about 9 minutes)\n'
-	$(BIN)/python masklam.py $(QUICK) --mask-source $(MASKS) $(FEW_LINES)
+	@printf '\n[3/4] Training MaskLAM: latent actions, action decoder, policy and rollouts (about 8 minutes)\n'
+	$(BIN)/python masklam.py $(START) $(SHORTER) --mask-source $(MASKS) --variant quickstart-$(MASKS)
+
+# From nothing to a cheetah that runs, and its video.
+cheetah: $(INSTALLED)
+	@$(BIN)/python -c 'from segmentation.weights import download; download("without SAM, run: make quickstart MASKS=gt")'
+	$(BIN)/python make_dataset.py --env cheetah-run --laptop
+	$(BIN)/python make_masks.py --env cheetah-run --distill
+	$(BIN)/python masklam.py --env cheetah-run --mask-source sam --laptop --capture-video --seed $(SEED)
+	@printf '\nOpen runs/masklam/cheetah-run/laptop_mask-source=sam/seed$(SEED)/policy-20000.mp4\n'
 
 # A video of the policy in pretrained/.
 demo: $(INSTALLED)
@@ -87,4 +97,4 @@ lint: $(INSTALLED)
 	$(BIN)/mypy
 
 clean:
-	rm -rf .venv data/quickstart $(LAPO_RUN) $(MASKLAM_RUN) $(MASKLAM_RUN)_mask-source=sam
+	rm -rf .venv data/start runs/lapo/cheetah-run/quickstart runs/masklam/cheetah-run/quickstart-* $(VIDEO)

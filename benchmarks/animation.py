@@ -1,4 +1,4 @@
-"""Draws the README's animation: a row for each run, in which its policy plays its first evaluation episodes.
+"""Films runs together, as a GIF or an MP4 file: each policy plays its first evaluation episodes below its title.
 
 python -m benchmarks.animation RUN --others RUN --titles LAPO MaskLAM
 """
@@ -17,10 +17,11 @@ from PIL import Image, ImageDraw, ImageFont
 from common.cli import UserError, atomic_path, read_json, start_script
 from common.evaluation import episode_seed
 from common.sim.envs import make_test_env
+from common.video import write_video
 from trained.control import Controller
 
 WIDTH = 256  # of an episode, in pixels
-STRIDE = 4  # simulator steps per frame of the animation
+STRIDE = 4  # simulator steps per frame of a GIF
 HEADER = 40  # pixels above each row
 
 
@@ -34,36 +35,51 @@ class Args:
     """runs for further rows"""
     titles: tuple[str, ...] = ()
     """one for each row; none: the runs' folders"""
+    side_by_side: bool = False
+    """the runs beside each other, with the return so far of their first episode in the title"""
+    milliseconds: int = 120
+    """for each frame of a GIF"""
 
 
-def play(run: Controller, env: gymnasium.Env, render: str, seed: int, steps: int) -> np.ndarray:
-    """The frames of an episode, uint8 (steps, H, W, 3). One that succeeds repeats its last, with a green border."""
+def play(run: Controller, env: gymnasium.Env, render: str, seed: int, steps: int) -> tuple[np.ndarray, np.ndarray]:
+    """The frames of an episode, uint8 (steps, H, W, 3), and the return up to each.
+
+    One that succeeds repeats its last frame, with a green border.
+    """
+    rewards = np.zeros(steps)
     observation, _ = env.reset(seed=seed)
     run.reset()
     frames = [observation[f"{render}/observation"]]
     while len(frames) < steps:
-        observation, _, success, _, _ = env.step(run(frames[-1]))
+        observation, rewards[len(frames)], success, _, _ = env.step(run(frames[-1]))
         frames.append(observation[f"{render}/observation"])
         if success:
             last = np.full_like(frames[-1], (0, 190, 60))
             last[3:-3, 3:-3] = frames[-1][3:-3, 3:-3]
             frames += [last] * (steps - len(frames))
-    return np.stack(frames)
+    return np.stack(frames), rewards.cumsum()
 
 
 def draw_row(folder: Path, title: str, args: Args) -> np.ndarray:
     """A run's episodes side by side below a title, uint8 (T, H, W, 3)."""
+    stride = STRIDE if args.output.suffix == ".gif" else 2
     controller = Controller(folder)
     run_args = read_json(folder / "result.json")["args"]
     render = "distractor" if run_args["distractors"] else "clean"
     seeds = [episode_seed(episode, run_args.get("eval_seed", 0)) for episode in range(args.episodes)]
     with contextlib.closing(make_test_env(controller.meta, render, None, args.steps)) as env:
-        row = np.concatenate([play(controller, env, render, seed, args.steps)[::STRIDE] for seed in seeds], axis=2)
+        episodes, returns = zip(*(play(controller, env, render, seed, args.steps) for seed in seeds))
+    row = np.concatenate(episodes, axis=2)[::stride]
     zoom = max(1, WIDTH // row.shape[1])
     row = row.repeat(zoom, axis=1).repeat(zoom, axis=2)
-    header = Image.new("RGB", (row.shape[2], HEADER), "white")
+    titles = [f"{title}: {total:.0f}" if args.side_by_side else title for total in returns[0][::stride]]
+    return np.concatenate([np.stack([draw_header(each, row.shape[2]) for each in titles]), row], axis=1)
+
+
+def draw_header(title: str, width: int) -> np.ndarray:
+    header = Image.new("RGB", (width, HEADER), "white")
     ImageDraw.Draw(header).text((6, HEADER / 2), title, "black", ImageFont.load_default(24), anchor="lm")
-    return np.concatenate([np.stack([np.asarray(header)] * len(row)), row], axis=1)
+    return np.asarray(header)
 
 
 def main(args: Args) -> None:
@@ -71,10 +87,14 @@ def main(args: Args) -> None:
     titles = args.titles or [str(folder) for folder in folders]
     if len(titles) != len(folders):
         raise UserError(f"--titles has {len(titles)} titles for {len(folders)} runs")
-    grid = np.concatenate([draw_row(folder, title, args) for folder, title in zip(folders, titles)], axis=1)
+    rows = [draw_row(folder, title, args) for folder, title in zip(folders, titles)]
+    grid = np.concatenate(rows, axis=2 if args.side_by_side else 1)
+    if args.output.suffix != ".gif":
+        write_video(args.output, [list(grid)])
+        return
     images = [Image.fromarray(pixels).quantize(96, Image.Quantize.FASTOCTREE) for pixels in grid]
     with atomic_path(args.output) as path:
-        images[0].save(path, save_all=True, append_images=images[1:], duration=120, loop=0)
+        images[0].save(path, save_all=True, append_images=images[1:], duration=args.milliseconds, loop=0)
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ from common import evaluation
 from common.cli import UserError
 from common.data import NO_LABELS, Batch, Dataset, ahead
 
-OFFSETS = (-4, -2, 0, 2, 4)  # of the latent actions that the decoder sees: a torque shows in the steps after it
+OFFSETS = (-3, -1, 0, 1, 2, 4)  # of the latent actions that the decoder sees: a torque shows in the steps after it
 CLIP_STEPS = 16  # actions of a clip; its frames are encoded once for all of them
 CHUNK = 4096  # transitions that are decoded at once
 RARE = 0.01  # share of the frames in which the agent may leave the cropped region, on each side

@@ -3,6 +3,7 @@
 import importlib
 import shutil
 
+import av
 import h5py
 import numpy as np
 import planted
@@ -16,6 +17,7 @@ import evaluate
 import label_actions
 import make_dataset
 import masklam
+from benchmarks import animation
 from common import cloning, device
 from common.cli import UserError, env_and_presets, read_json
 from common.data import Dataset
@@ -148,6 +150,10 @@ def test_rollouts_hand_the_policy_its_history(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert evaluate.main(evaluate.Args(run_dir, device="cpu"))["returns"] == pytest.approx(recorded)
 
+    animation.main(animation.Args(run_dir, 1, 10, tmp_path / "both.mp4", (run_dir,), side_by_side=True))
+    with av.open(tmp_path / "both.mp4") as video:
+        assert [(frame.width, frame.height) for frame in video.decode(video=0)] == [(512, 296)] * 5
+
 
 def test_clips_pair_each_frame_with_its_action(data_dir):
     dataset = Dataset(data_dir, "planted", "train")
@@ -169,7 +175,7 @@ def test_the_decoders_context_stays_in_the_episode(data_dir):
     dataset = Dataset(data_dir, "planted", "train")
     dataset.rows["t"] = np.arange(dataset.shard_start[-1])[:, None]
     latents = cloning.Latents(lambda batch: batch["t"], dataset, ["t"], CPU)
-    expected = [[20, 22, 24, 24, 24], [26, 26, 26, 28, 30], [36, 38, 40, 42, 44]]
+    expected = [[21, 23, 24, 24, 24, 24], [26, 26, 26, 27, 28, 30], [37, 39, 40, 41, 42, 44]]
     assert latents.around(np.array([24, 26, 40])).tolist() == expected
 
 

@@ -25,8 +25,7 @@ MAX_SAMPLES = 2000  # frames for the color statistics and the principal componen
 
 def shifted(dataset: Dataset, t: np.ndarray, offsets: Sequence[int]) -> np.ndarray:
     """The frames (N, offsets) that lie so many steps after each of t, or the nearest one of its episode."""
-    episode = dataset.episode_of(t)[:, None]
-    return np.clip(t[:, None] + offsets, dataset.episode_start[episode], dataset.episode_start[episode + 1] - 1)
+    return dataset.around(t, offsets)
 
 
 def color_index(frames: Tensor) -> Tensor:
