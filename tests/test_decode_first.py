@@ -48,15 +48,16 @@ def finished(tmp_path_factory):
         with h5py.File(path, "r+") as file:
             action = file["action"][:]
             file["action"][:] = np.nan_to_num(np.roll(action, 1, axis=0)) + 0 * action
-    schedule = "--lam-updates 30 --decoder-updates 150 --policy-updates 100 --policy-lr 3e-3 --checkpoint-minutes 9"
-    flags = f"--env planted --data-dir {data_dir} {DECODE_FIRST} {schedule} --num-labels 300 --max-offset 1"
+    schedule = "--lam-updates 80 --lam-lr 3e-3 --decoder-updates 300 --policy-updates 100"
+    schedule += " --policy-lr 3e-3 --checkpoint-minutes 9"
+    flags = f"--env planted --data-dir {data_dir} {DECODE_FIRST} {schedule} --num-labels 800 --max-offset 1"
     return run("masklam", folder, f"{flags} --predict-mask 1 --latent-tanh --policy-batch-size 64")
 
 
 def test_decoder_and_policy_learn(finished):
     result = read_json(finished / "result.json")
-    assert result["decoder-300"]["nmse"] < 0.6
-    assert result["policy-300"]["open_loop"] < 0.6
+    assert result["decoder-800"]["nmse"] < 0.6
+    assert result["policy-800"]["open_loop"] < 0.6
 
 
 def test_the_tools_take_such_a_run(finished):
@@ -70,13 +71,13 @@ def test_the_tools_take_such_a_run(finished):
 
     # The whole episode as one clip, as in training.
     policy = masklam.HistoryPolicy(tiny_runs.parse("masklam", *DECODE_FIRST.split()), result["region"]["box"], 2)
-    policy.load_state_dict(weights(finished, "policy-300"))
+    policy.load_state_dict(weights(finished, "policy-800"))
     clip = torch.from_numpy(frames[[0, 0, 0, *range(11)]])
     np.testing.assert_allclose(policy.eval()(clip[None])[0].detach().clamp(-1, 1), actions, atol=1e-5)
 
     again = evaluate.main(evaluate.Args(finished, device="cpu"))
-    assert again["open_loop"] == pytest.approx(result["policy-300"]["open_loop"], abs=0.01)
-    label_actions.main(label_actions.Args("planted", latents=finished, num_labels=300, data_dir=data_dir))
+    assert again["open_loop"] == pytest.approx(result["policy-800"]["open_loop"], abs=0.01)
+    label_actions.main(label_actions.Args("planted", latents=finished, num_labels=800, data_dir=data_dir))
     assert read_json(data_dir / "planted/actions-inferred.quality.json")["test_nmse"] < 0.8
 
 
