@@ -93,11 +93,11 @@ def region(dataset: Dataset, crop: bool) -> dict[str, list[int]]:
         return {"box": [0, 0, size, size]}
     packed = dataset.read("masks", dataset.some(5000)[:, None]).numpy()
     masks = np.unpackbits(packed, axis=-1).reshape(-1, size, size)
-    if not masks.any():
+    masks = masks[masks.any((1, 2))]
+    if not len(masks):
         raise UserError(f"--crop: the {dataset.mask_source} masks of {dataset.folder} are empty")
     starts, lengths = [], []
-    for is_covered in (masks.any(2), masks.any(1)):
-        is_covered = is_covered[is_covered.any(1)]
+    for is_covered in (masks.max(2), masks.max(1)):
         first = int(np.quantile(is_covered.argmax(1), RARE))
         stop = size - int(np.quantile(is_covered[:, ::-1].argmax(1), RARE))
         length = min(size, -(-(stop - first + size // 16) // 8) * 8)  # a margin for the floor, and whole cells of 8

@@ -105,7 +105,8 @@ def load_actor(folder: Path, script: Any, args: Any, count: int, device: torch.d
         network = getattr(script, "skeleton", script).HistoryPolicy  # a baseline's networks are in a module
         action_dim = read_json(folder / "args.json")["data.action_dim"]
         policy = network(args, result["region"]["box"], action_dim)
-        load_weights(policy, folder / f"policy-{count}.pt").to(device, memory_format=torch.channels_last)
+        load_weights(policy, folder / f"policy-{count}.pt")
+        policy.to(device, memory_format=torch.channels_last)
         return torch.no_grad()(lambda stacks: policy.act(stacks).clamp(-1, 1))
     policy, decoder = load_policy_and_decoder(folder, script, args, count, device)
     return torch.no_grad()(lambda stacks: decoder(script.predict_latents(policy, stacks)).clamp(-1, 1))
