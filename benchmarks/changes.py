@@ -27,10 +27,10 @@ class Change:
         self.gain = 1 + GAIN * size["gain"] * rng.uniform(-1, 1, 3)
         self.drift = DRIFT * size["drift"]
 
-    def move(self, image: np.ndarray, interpolation: int = cv2.INTER_LINEAR) -> np.ndarray:
+    def move(self, image: np.ndarray, interpolation: int = cv2.INTER_CUBIC) -> np.ndarray:
         return warped(image, self.warp, interpolation)
 
-    def __call__(self, frame: np.ndarray, step: int = 0, interpolation: int = cv2.INTER_LINEAR) -> np.ndarray:
+    def __call__(self, frame: np.ndarray, step: int = 0, interpolation: int = cv2.INTER_CUBIC) -> np.ndarray:
         """A square frame as this camera sees it at a step of the episode."""
         exposure = 1 + self.drift * np.sin(self.phase + 2 * np.pi * step / DRIFT_PERIOD)
         table = (np.arange(256)[:, None, None] * self.gain * exposure).round().clip(0, 255).astype(np.uint8)

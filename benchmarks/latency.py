@@ -1,6 +1,6 @@
-"""Milliseconds that a Controller takes for a 640 by 480 frame on one core, with the policy in pretrained/.
+"""Milliseconds that a Controller takes for a 640 by 480 frame on one core, in push's scene.
 
-    python -m benchmarks.latency
+    python -m benchmarks.latency --run runs/robustness/runs/keypoint_policy/plain/default/seed1
 
 It counts this thread's processor time, so other programs matter only through the caches that they share.
 """
@@ -32,6 +32,8 @@ HEIGHT, WIDTH = 480, 640
 
 @dataclass
 class Args:
+    run: Path | None = None
+    """a run of benchmarks.robustness; None: the policy in pretrained/, whose exact renders take less aligning"""
     episodes: int = 5
     """cameras for each setting, which all see the same demonstration"""
     record: Path | None = None
@@ -71,7 +73,7 @@ def main(args: Args) -> None:
     torch.set_num_threads(1)
     cv2.setNumThreads(0)
     with tempfile.TemporaryDirectory() as folder:
-        run = shipped_run(Path(folder))
+        run = args.run or shipped_run(Path(folder))
         aligning, plain = Controller(run, "cpu"), Controller(run, "cpu", align=False)
     frames = demonstration(plain)
     settings = {"not aligned": (plain, "none"), "unmoved": (aligning, "none"), "all changes": (aligning, "all")}

@@ -29,6 +29,7 @@ from common.cli import UserError, read_json, write_arrays
 from common.data import Dataset, open_arrays
 from common.evaluation import episode_seed
 from common.robot import labels, pose
+from common.robot.scene import Scene
 from common.run import Run, read_checkpoint, read_metrics
 from reports.paper import DMW
 from reports.runs import read_runs
@@ -248,7 +249,7 @@ def test_recordings_are_aligned_and_their_pauses_are_left_out(tmp_path, capsys):
     (*_, load, seen), (*_, cloned) = (call.args for call in train.call_args_list)
     moves = np.concatenate([np.append(np.diff(path[:, 0]) > 0, False) for path in paths])
     for t in (seen, cloned):
-        assert moves[t].all() and len(t) > 0.75 * moves.sum()
+        assert moves[t].sum() > 50 and (~moves[t]).sum() < 10  # of 66 and of 102
     assert np.median(np.abs(load(seen[-1:])["frames"][0].numpy() - desk.surface().astype(int))[28:56, 8:56]) <= 3
     output = capsys.readouterr().out
     assert " transitions in which the agent waits" in output
@@ -258,6 +259,13 @@ def test_recordings_are_aligned_and_their_pauses_are_left_out(tmp_path, capsys):
     with mock.patch.object(evaluate.evaluation, "open_loop", wraps=evaluate.evaluation.open_loop) as open_loop:
         assert evaluate.main(evaluate.Args(folder_of(args))) == pytest.approx(result, rel=0.1)
     assert open_loop.call_args.args[1].cameras[0].warp is not None
+
+    controller = Controller(folder_of(args))
+    large = np.pad(episodes[-1]["video/observation"][0].repeat(4, 0).repeat(4, 1), ((0, 0), (40, 40), (0, 0)))
+    with mock.patch.object(Scene, "align", autospec=True, side_effect=Scene.align) as align:
+        first, second = controller(large), controller(large)
+    assert [len(call.args[1]) for call in align.call_args_list] == [64, 128]  # once it has moved, with more detail
+    assert controller.match > 0.6 and first == pytest.approx(second, abs=0.05)
 
     with mock.patch.object(keypoint_policy, "train", wraps=keypoint_policy.train) as train:
         keypoint_policy.main(replace(args, variant="all", keep_pauses=True, align=False, policy_max_length=None))

@@ -8,6 +8,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Literal
 
+import cv2
 import numpy as np
 import torch
 from torch import Tensor
@@ -71,22 +72,43 @@ class Controller:
     @torch.no_grad()
     def __call__(self, frame: np.ndarray) -> np.ndarray:
         """A frame, uint8 (H, W, 3) of any size, to a value for each of `columns`; objects if some are words."""
-        frame = dataset_frame(frame, self.meta | {"channels": self.channels}).copy()  # a camera may reuse its buffer
-        if self._tracker:
-            frame = self._tracker(frame)
-            self.match = self._tracker.match
-            if self.match < MIN_MATCH and not self._has_warned:
-                self._has_warned = True
-                warnings.warn(
-                    f"the frame does not show the scene that the policy was trained on (match {self.match:.2f}, needs "
-                    f"{MIN_MATCH}); check the camera's position and aspect ratio, the light, and RGB against BGR",
-                    stacklevel=3,
-                )
+        frame = self._prepared(frame).copy()  # a camera may reuse its buffer
         self._frames = [*self._frames[1:], frame] if self._frames else [frame] * self.history
         stored = self._act(torch.from_numpy(np.stack(self._frames)[None]).to(self.device))
         values = action_columns.decode(self._columns, stored.clamp(-1, 1).cpu().numpy()).values()
         has_words = any(value.dtype.kind not in "iuf" for value in values)
         return np.array([value.tolist()[0] for value in values], object if has_words else np.float64)
+
+    def _prepared(self, frame: np.ndarray) -> np.ndarray:
+        """A camera's frame as the policy's training frames were."""
+        meta: dict[str, Any] = self.meta | {"channels": self.channels}
+        tracker = self._tracker
+        if not tracker:
+            return dataset_frame(frame, meta)
+        if tracker.has_changed and not tracker.scene.is_exact and is_frame(frame):
+            frame, meta["image_size"] = with_detail(frame, meta["image_size"])
+        frame = tracker(dataset_frame(frame, meta))
+        self.match = tracker.match
+        if self.match < MIN_MATCH and not self._has_warned:
+            self._has_warned = True
+            warnings.warn(
+                f"the frame does not show the scene that the policy was trained on (match {self.match:.2f}, needs "
+                f"{MIN_MATCH}); check the camera's position and aspect ratio, the light, and RGB against BGR",
+                stacklevel=4,
+            )
+        return frame
+
+
+def is_frame(frame: object) -> bool:
+    """`dataset_frame` says what is wrong with anything else."""
+    return isinstance(frame, np.ndarray) and frame.dtype == np.uint8 and frame.shape[2:] == (3,) and frame.size > 0
+
+
+def with_detail(frame: np.ndarray, size: int) -> tuple[np.ndarray, int]:
+    """A camera's frame at about twice the dataset's size, and the side of its square: aligning blurs it less."""
+    factor = 1 / max(1, round(min(frame.shape[:2]) / size / 2))
+    frame = cv2.resize(frame, None, fx=factor, fy=factor, interpolation=cv2.INTER_AREA)
+    return frame, max(size, min(frame.shape[:2]))
 
 
 def dataset_meta(folder: Path) -> dict[str, Any]:

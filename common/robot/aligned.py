@@ -147,7 +147,8 @@ class Aligned(Dataset):
             if warp is not None and name == "frames":
                 if np.isnan(self.gains[t]).any():
                     self.gains[t] = self.scene.gain(self.scene.view(row, warp))
-                row[:] = self.scene.align(row, warp, self.gains[t])
+                if not self.scene.is_unchanged(row, warp, self.gains[t]):
+                    row[:] = self.scene.align(row, warp, self.gains[t])
             elif warp is not None and warp is not IDENTITY:
                 mask = np.unpackbits(row).reshape(self.image_size, -1) * np.uint8(255)
                 row[:] = np.packbits(warped(mask, warp) > 127)

@@ -13,6 +13,8 @@ from __future__ import annotations
 import cv2
 import numpy as np
 
+from common.media import as_square
+
 MIN_MATCH = 0.5
 GOOD_MATCH = 0.75  # ends the search for a warp
 IDENTITY = np.eye(3)
@@ -29,7 +31,7 @@ LEAST_MOVE, MAX_MOVE, MAX_ZOOM = 0.0025, 0.2, 0.15
 
 # In levels of a uint8 color.
 LEVELS = np.arange(256)[:, None, None]
-DARK, CLIPPED = 16, 253
+DARK, CLIPPED = 16, 243  # a codec and a resize smear clipped values
 ROUNDING = 2
 NOISE = 8
 OTHER_COLOR = 20
@@ -45,9 +47,13 @@ def to_pixels(size: int) -> np.ndarray:
     return np.array([[size, 0, -0.5], [0, size, -0.5], [0, 0, 1]])
 
 
+def from_pixels(size: int) -> np.ndarray:
+    return np.array([[1, 0, 0.5], [0, 1, 0.5], [0, 0, size]]) / size
+
+
 def in_pixels(warp: np.ndarray, size: int) -> np.ndarray:
     """The warp as OpenCV takes it."""
-    return (to_pixels(size) @ warp @ np.linalg.inv(to_pixels(size)))[:2].astype(np.float32)
+    return (to_pixels(size) @ warp @ from_pixels(size))[:2].astype(np.float32)
 
 
 def warped(image: np.ndarray, warp: np.ndarray, interpolation: int = cv2.INTER_LINEAR) -> np.ndarray:
@@ -65,7 +71,8 @@ def in_view(warp: np.ndarray, size: int) -> np.ndarray:
 
 def ungained(frame: np.ndarray, gain: np.ndarray) -> np.ndarray:
     """The frame with a gain (3,) undone. Clipped values stay: most of them were bright before, too."""
-    return cv2.LUT(frame, np.where(LEVELS < CLIPPED, LEVELS / gain, LEVELS).round().clip(0, 255).astype(np.uint8))
+    restored = np.where((LEVELS >= CLIPPED) & (gain > 1), LEVELS, LEVELS / gain)
+    return cv2.LUT(frame, restored.round().clip(0, 255).astype(np.uint8))
 
 
 def is_near(frame: np.ndarray, other: np.ndarray, levels: int) -> np.ndarray:
@@ -95,7 +102,7 @@ def share(values: np.ndarray, weights: np.ndarray) -> float:
 
 def slopes(image: np.ndarray, pixels: np.ndarray) -> np.ndarray:
     """The gradients (N, 6) of an image's channels at flat indices."""
-    parts = [cv2.Sobel(image, cv2.CV_32F, dx, 1 - dx, scale=1 / 8).reshape(-1, 3)[pixels] for dx in (0, 1)]
+    parts = [cv2.Sobel(image, cv2.CV_32F, dx, 1 - dx, scale=1 / 8).reshape(-1, 3).take(pixels, 0) for dx in (0, 1)]
     return np.hstack(parts)
 
 
@@ -111,8 +118,11 @@ class Scene:
         self.in_picture = is_lit.any(0) & is_lit.any(1)[:, None]  # a letterbox's bars do not move with the camera
         self.is_still = is_still & self.in_picture
         self.is_exact = is_exact
-        self.low = cv2.subtract(cv2.erode(self.color, NEIGHBORS), np.full_like(self.color, NOISE))
-        self.high = cv2.add(cv2.dilate(self.color, NEIGHBORS), np.full_like(self.color, NOISE))
+        # What resampling can make of each pixel: a neighbor's color if colors are not mixed, else a blur.
+        blurred = cv2.GaussianBlur(self.color, (0, 0), 0.7)
+        mixtures = [cv2.erode(self.color, NEIGHBORS), cv2.dilate(self.color, NEIGHBORS)] if is_exact else [blurred]
+        self.low = np.min([self.color, *mixtures], axis=0).clip(NOISE) - NOISE
+        self.high = np.max([self.color, *mixtures], axis=0).clip(0, 255 - NOISE) + NOISE
 
         self.gray = gray(resized(self.color, min(TRACK_SIZE, len(color))))
         mask = interior(self.is_still, len(self.gray)).astype(np.uint8)
@@ -130,10 +140,10 @@ class Scene:
     def gain(self, seen: np.ndarray) -> np.ndarray:
         """How much brighter than the scene each channel of a frame from `view` is, (3,)."""
         gain = np.ones(3, np.float32)
-        for channel, (values, usual) in enumerate(zip(seen.reshape(-1, 3)[self.pixels].T, self.colors.T)):
+        for channel, (values, usual) in enumerate(zip(seen.reshape(-1, 3).take(self.pixels, 0).T, self.colors.T)):
             counts = (usual > DARK) & (usual < CLIPPED) & (values < CLIPPED)
             if counts.any():
-                gain[channel] = np.median(values[counts] / usual[counts])
+                gain[channel] = np.sort(values[counts] / usual[counts])[counts.sum() // 2]  # faster than np.median
         return gain.clip(*GAINS)
 
     def view(self, frame: np.ndarray, warp: np.ndarray) -> np.ndarray:
@@ -145,7 +155,7 @@ class Scene:
         gain = self.gain(seen)
         seen /= gain
         visible = in_view(warp, self.size).ravel()[self.pixels]
-        has_color = in_all_channels(np.abs(seen.reshape(-1, 3)[self.pixels] - self.colors) < OTHER_COLOR)
+        has_color = in_all_channels(np.abs(seen.reshape(-1, 3).take(self.pixels, 0) - self.colors) < OTHER_COLOR)
         match = share(has_color, visible)
         if self.has_edges:
             error = np.linalg.norm(slopes(seen, self.pixels) - self.slopes, axis=1) / (self.steepness + 1e-6)
@@ -155,7 +165,6 @@ class Scene:
     def refine(self, frame: np.ndarray, warp: np.ndarray) -> np.ndarray:
         """The warp to which the scene's corners lead from this one."""
         large = resized(frame, len(self.gray))
-        pixels = to_pixels(len(self.gray))
         for levels, window, threshold in PASSES:
             seen = gray(warped(large, warp) / self.gain(self.view(frame, warp)))
             moved, is_found, _ = cv2.calcOpticalFlowPyrLK(
@@ -167,7 +176,7 @@ class Scene:
             step, _ = cv2.estimateAffinePartial2D(moved[found], self.corners[found], None, cv2.RANSAC, threshold)
             if step is None:
                 break
-            warp = np.linalg.inv(pixels) @ np.vstack([step, IDENTITY[2]]) @ pixels @ warp
+            warp = from_pixels(len(large)) @ np.vstack([step, IDENTITY[2]]) @ to_pixels(len(large)) @ warp
         return warp
 
     def register(self, frame: np.ndarray, guess: np.ndarray = IDENTITY) -> np.ndarray:
@@ -184,15 +193,17 @@ class Scene:
         return best
 
     def align(self, frame: np.ndarray, warp: np.ndarray, gain: np.ndarray) -> np.ndarray:
-        """The frame as the scene's camera would have seen it; the frame itself if that is how it was seen."""
-        if warp is IDENTITY and self.is_unchanged(frame, gain):
-            return frame
-        seen = warped(frame, warp, cv2.INTER_NEAREST if self.is_exact else cv2.INTER_CUBIC)  # mixed colors are new ones
-        aligned = ungained(seen, gain)
+        """The frame as the scene's camera would have seen it.
+
+        A frame that is larger than the scene is resized last, which keeps small things sharp and in their colors.
+        """
+        size = len(self.color)
+        seen = warped(frame, warp, cv2.INTER_NEAREST if self.is_exact else cv2.INTER_CUBIC)
+        aligned = as_square(ungained(seen, gain), size, "squash").copy()
         # Resampling moves the scene's edges a little, and a gain clips its colors. Neither must look like an object.
-        least = cv2.LUT(seen, (LEVELS / gain).clip(0, 255).astype(np.uint8))  # differs where `aligned` was clipped
-        is_scene = in_all_channels((aligned >= self.low) & (least <= self.high))
-        is_scene = self.is_still & (is_scene | ~in_view(warp, len(frame)))
+        clips = self.color >= (CLIPPED / gain).clip(0, 255).astype(np.uint8)
+        is_scene = in_all_channels((aligned >= self.low) & ((aligned <= self.high) | clips))
+        is_scene = self.is_still & (is_scene | ~in_view(warp, size))
         if self.is_exact:
             is_scene |= is_near(aligned, self.color, ROUNDING)
         else:  # a camera's noise stays, as it does in unchanged frames
@@ -201,7 +212,9 @@ class Scene:
             is_scene |= ~self.in_picture | (warped(self.in_picture.astype(np.uint8), warp) == 0)
         return cv2.copyTo(self.color, is_scene.astype(np.uint8), aligned)
 
-    def is_unchanged(self, frame: np.ndarray, gain: np.ndarray) -> bool:
+    def is_unchanged(self, frame: np.ndarray, warp: np.ndarray, gain: np.ndarray) -> bool:
+        if warp is not IDENTITY:
+            return False
         if self.is_exact:
             return bool(in_all_channels(frame == self.color)[self.is_still].mean() > 0.6)
         return bool(np.abs(gain - 1).max() < LEAST_GAIN)
@@ -214,16 +227,23 @@ class Tracker:
         self.scene = scene
         self.warp = IDENTITY
         self.match = np.nan  # of the last frame
+        self.has_changed = False  # whether the last frame needed aligning
         self._registered_match = np.nan
 
     def reset(self) -> None:
         """Has the next frame registered anew."""
+        self.has_changed = False
         self._registered_match = np.nan
 
     def __call__(self, frame: np.ndarray) -> np.ndarray:
-        self.match, gain = self.scene.compare(frame, self.warp)
+        """A square frame, aligned and at the scene's size. It may be larger, unless the scene is exact."""
+        small = frame if len(frame) == len(self.scene.color) else cv2.resize(frame, self.scene.color.shape[1::-1])
+        self.match, gain = self.scene.compare(small, self.warp)
         if not abs(self.match - self._registered_match) < 0.05:
-            self.warp = self.scene.register(frame, self.warp)
-            self.match, gain = self.scene.compare(frame, self.warp)
+            self.warp = self.scene.register(small, self.warp)
+            self.match, gain = self.scene.compare(small, self.warp)
             self._registered_match = self.match
-        return self.scene.align(frame, self.warp, gain) if self.match >= MIN_MATCH else frame
+        self.has_changed = self.match >= MIN_MATCH and not self.scene.is_unchanged(frame, self.warp, gain)
+        if self.has_changed:
+            return self.scene.align(frame, self.warp, gain)
+        return as_square(frame, len(self.scene.color), "squash")

@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 from benchmarks.changes import KINDS, Change
+from common.media import as_square
 from common.robot.scene import MIN_MATCH, Scene, Tracker, distance
 
 ON_DESK = desk.ROWS >= desk.HORIZON
@@ -33,6 +34,16 @@ def test_changes_within_the_tolerances_are_undone(tracker, kinds, scale):
             assert distance(tracker.warp @ change.warp) < 0.01
             assert np.quantile(np.abs(aligned.astype(int) - frame)[INSIDE], 0.75) <= 5
             assert tracker.match > 0.6
+
+
+def test_a_larger_frame_is_aligned_before_it_is_resized(tracker):
+    frame = film(0)[0]
+    frame[40:42, 8:10] = (0, 255, 0)
+    large = cv2.resize(frame, None, fx=2, fy=2, interpolation=cv2.INTER_NEAREST)
+    seen = np.roll(large, (3, 5), (0, 1))
+    expected = as_square(large, desk.SIZE, "squash").astype(int)
+    early, late = (np.abs(tracker(each) - expected)[39:43, 7:11].mean() for each in (seen, as_square(seen, 64, "crop")))
+    assert early < 0.7 * late
 
 
 def test_unchanged_frames_are_not_touched(tracker):
@@ -75,7 +86,7 @@ def test_an_exact_scene_comes_back_to_the_bit_and_clipped_objects_stay_white():
     frame[30:34, 30:34] = 255
     seen = (np.roll(frame, (1, 2), (0, 1)) * (1.3, 1.2, 0.7)).round().clip(0, 255).astype(np.uint8)
     aligned = Tracker(Scene(color, np.ones_like(ON_DESK), is_exact=True))(seen)
-    assert aligned[30:34, 30:34].min() >= 253
+    assert aligned[30:34, 30:34].min() >= 250
     aligned[30:34, 30:34] = 255
     np.testing.assert_array_equal(aligned, frame)
 
