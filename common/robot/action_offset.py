@@ -15,7 +15,8 @@ from common.robot.pose import shifted
 
 OFFSETS = range(-6, 9)
 MAX_SAMPLES = 400
-MAX_NMSE = 0.6  # of a fit that says anything
+MAX_ERROR = 0.7  # of a fit that says anything, in standard deviations of the actions
+POSE_PENALTY, STEP_PENALTY = 0.003, 0.03  # a step holds more noise
 
 
 @dataclass(frozen=True)
@@ -41,13 +42,13 @@ class Offset:
         )
 
 
-def held_out_nmse(x: np.ndarray, actions: np.ndarray, groups: np.ndarray) -> float:
-    """Of kernel ridge regression with a linear plus an RBF kernel."""
+def held_out_error(x: np.ndarray, actions: np.ndarray, groups: np.ndarray, penalty: float) -> float:
+    """Mean absolute error of kernel ridge regression. Squared, a few poses that no other episode has would decide."""
     x = (x - x.mean(0)) / np.sqrt(x.var(0).sum() + 1e-12)
     kernel = x @ x.T + rbf_kernel(x, gamma=0.5) + 1
     folds = GroupKFold(min(labels.FOLDS, len(set(groups))))
-    predicted = cross_val_predict(KernelRidge(0.03, kernel="precomputed"), kernel, actions, groups=groups, cv=folds)
-    return float(np.square(predicted - actions).mean())
+    predicted = cross_val_predict(KernelRidge(penalty, kernel="precomputed"), kernel, actions, groups=groups, cv=folds)
+    return float(np.sqrt(np.square(predicted - actions).mean(1)).mean())
 
 
 def estimate(dataset: Dataset, code: np.ndarray, labelled: np.ndarray) -> Offset | None:
@@ -65,10 +66,10 @@ def estimate(dataset: Dataset, code: np.ndarray, labelled: np.ndarray) -> Offset
     errors = {}
     for frames in OFFSETS:
         before, now = code[shifted(dataset, t, (frames - 1, frames))].astype(np.float64).swapaxes(0, 1)
-        errors[Offset(frames, True)] = held_out_nmse(now, actions, groups)
-        errors[Offset(frames, False)] = held_out_nmse(now - before, actions, groups)
+        errors[Offset(frames, True)] = held_out_error(now, actions, groups, POSE_PENALTY)
+        errors[Offset(frames, False)] = held_out_error(now - before, actions, groups, STEP_PENALTY)
     best = min(errors, key=errors.__getitem__)
-    return best if errors[best] < MAX_NMSE else None
+    return best if errors[best] < MAX_ERROR else None
 
 
 def describe(dataset: Dataset, code: np.ndarray, labelled: np.ndarray) -> str:
