@@ -56,7 +56,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     if quick:
         changes |= {"idm_scale": 1, "idm_updates": 240 if dmw else 640, "idm_lr": 1e-3, "probe_size": 1000}
     if laptop:  # as long as MaskLAM's stage 1 and its decoder together
-        changes |= {"idm_scale": 2, "idm_updates": 6000, "idm_lr": 2e-3, "probe_size": 500, "input_mask": True}
+        changes |= {"idm_scale": 2, "idm_updates": 6000, "idm_lr": 2e-3, "probe_size": 640, "input_mask": True}
     return Args(**changes)
 
 
