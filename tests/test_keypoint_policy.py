@@ -135,10 +135,9 @@ def test_objects_get_half_of_the_coverage_however_low_their_weight():
 def episodes(*lengths):
     """Stands in for a dataset whose episodes have so many frames."""
     start = np.cumsum([0, *lengths])
-    transitions = np.setdiff1d(np.arange(start[-1]), start - 1)
-    return SimpleNamespace(
-        episode_start=start, transitions=transitions, episode_of=lambda t: np.searchsorted(start, t, "right") - 1
-    )
+    dataset = Dataset.__new__(Dataset)
+    dataset.episode_start = dataset.shard_start = start
+    return dataset
 
 
 def test_long_episodes_are_cloned_only_at_their_ends():

@@ -152,7 +152,7 @@ def test_nothing_goes_on_with_something_else(simulated, monkeypatch):
     source = (ROOT / "lapo.py").read_text()
     script, flags = simulated / "mine.py", ("--env", "cheetah-run", "--stages", "lam", "--variant", "x")
     flags += ("--lam-updates", "2")
-    for text, labels in (source, "100"), (source.replace("# Stage 1:", "# The first stage:"), "50"):
+    for text, labels in (source, "100"), (source.replace("# All networks begin", "# They all begin"), "50"):
         script.write_text(text)
         run("mine", simulated, *flags, "--num-labels", labels)
     assert "latent_dim was 16, is 8" in refusal("mine", simulated, *flags, "--latent-dim", "8")

@@ -24,7 +24,7 @@ def import_pairs(folder, actions: np.ndarray) -> Dataset:
     """Episodes of two frames, half of them held out."""
     frames = np.resize(FRAMES, (2 * len(actions), 64, 64, 3))
     np.savez(folder / "pairs.npz", rgb=frames, action=actions.repeat(2, axis=0))
-    run(folder, "arrays", folder / "pairs.npz", "--episode-ends", 2, "--size", 16, "--test", 0.5)
+    run(folder, "arrays", folder / "pairs.npz", "--episode-ends", 2, "--size", 16, "--test", 0.5, "--copies", "keep")
     return Dataset(folder, "own", "test")
 
 
