@@ -83,7 +83,7 @@ class TrainedRun:
         if stacks.dtype != torch.uint8 or stacks.shape[1:] != (self.history, size, size, 3):
             expected = f"uint8 frame stacks of shape (B, {self.history}, {size}, {size}, 3)"
             raise UserError(f"{self.folder} takes {expected}, not {stacks.dtype} {tuple(stacks.shape)}")
-        return self._actor(stacks)
+        return self._policy_and_decoder(stacks)
 
     def masks(self, frames: np.ndarray) -> np.ndarray:
         """The distilled segmenter's masks of the agent: bool (T, H, W)."""
@@ -103,7 +103,7 @@ class TrainedRun:
 
     @cached_property
     @keep_global_state()
-    def _actor(self) -> Callable[[Tensor], Tensor]:
+    def _policy_and_decoder(self) -> Callable[[Tensor], Tensor]:
         if not self._settings["data.action_dim"]:
             raise UserError(f"{self.folder} has no action decoder, since its dataset has no actions")
         result = read_json(self.folder / "result.json")

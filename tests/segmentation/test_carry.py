@@ -220,7 +220,7 @@ def test_masks_follow_a_second_import(tmp_path):
     assert before.items() < modified(tmp_path).items()
     for split in ("train", "test"):
         first, added = np.split(stored(tmp_path, split), [import_inputs.T])
-        np.testing.assert_array_equal(added, first)  # both folders hold the same videos
+        np.testing.assert_array_equal(added[:, :64], first[:, :64])  # the takes differ only in a mark at the bottom
         assert (first != first[0]).any()
 
 
