@@ -37,6 +37,11 @@ def take_shortcuts():
 
 
 @pytest.fixture(autouse=True)
+def one_thread():
+    torch.set_num_threads(1)  # UMAP leaves OpenMP with a thread for each core, which changes the rounding
+
+
+@pytest.fixture(autouse=True)
 def forget_temporary_modules(tmp_path_factory):
     """A script that a test wrote and imported must not stand in for another test's script of the same name."""
     before = set(sys.modules)
