@@ -39,7 +39,7 @@ quickstart: $(INSTALLED)
 ifeq ($(MASKS),sam)
 	@$(BIN)/python -c 'from segmentation.weights import download; download("without SAM, run: make quickstart MASKS=gt")'
 endif
-	@printf '\n[1/4] Rendering cheetah-run with moving backgrounds (about 3 minutes)\n'
+	@printf '\n[1/4] Rendering cheetah-run with moving backgrounds (about 2 minutes)\n'
 	$(BIN)/python make_dataset.py $(START) --laptop --train-transitions 65000 --test-transitions 5000
 	@$(MAKE) --no-print-directory --jobs 2 quickstart-lapo quickstart-masklam
 	@printf '\n[4/4] Comparing the two (seconds). Lower is better for NMSE and the background share\n'
@@ -57,12 +57,12 @@ quickstart-lapo:
 # MaskLAM starts later than LAPO, and takes over its cores when it ends.
 quickstart-masklam:
 ifeq ($(MASKS),sam)
-	@printf '\n[2/4] Distilling masks from SAM 2.1 (about 7 minutes). Meanwhile LAPO trains: $(LAPO_LOG)\n'
+	@printf '\n[2/4] Distilling masks from SAM 2.1 (about 6 minutes). Meanwhile LAPO trains: $(LAPO_LOG)\n'
 	$(HALF_THE_CORES) $(BIN)/python make_masks.py $(START) --distill
 else
 	@printf '\n[2/4] Taking the masks of the simulator. LAPO trains beside the next step: $(LAPO_LOG)\n'
 endif
-	@printf '\n[3/4] Training MaskLAM: latent actions, action decoder, policy and rollouts (about 8 minutes)\n'
+	@printf '\n[3/4] Training MaskLAM: latent actions, action decoder, policy and rollouts (about 13 minutes)\n'
 	$(BIN)/python masklam.py $(START) $(SHORTER) --mask-source $(MASKS) --variant quickstart-$(MASKS)
 
 # From nothing to a cheetah that runs, and its video.
