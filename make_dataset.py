@@ -30,7 +30,7 @@ from common.cli import UserError, env_and_presets, in_processes, keep_settings, 
 from common.installation import python_command
 from common.sim.distractors import DistractorConfig
 from common.sim.envs import make_env
-from common.sim.experts import Expert, ExpertName, load_expert
+from common.sim.experts import Expert, ExpertName, RandomPlay, load_expert
 from common.sim.rendering import describe_renderer
 from common.system import cpu_count
 from common.tasks import get_task, is_meta_world
@@ -53,7 +53,8 @@ class Args:
     episode_length: int = 1000
     """steps after which an episode is cut (on Meta-World it also ends on success)"""
     expert: ExpertName = "laom"
-    """laom: the paper's (Control Suite), downloaded; student: small copies in experts/; scripted: Meta-World's own"""
+    """laom: the paper's (Control Suite), downloaded; student: small copies in experts/; scripted: Meta-World's own;
+    play: random motions on Meta-World, as labels for other tasks (label_actions.py --labels-from)"""
     expert_dir: Path | None = None
     """folder of the expert's files; None: the usual place"""
     renders: Annotated[tuple[Render, ...], tyro.conf.arg(aliases=["--render"])] = ("clean", "distractor")
@@ -166,6 +167,8 @@ def play(env: gymnasium.Env, expert: Expert, seed: int, action_noise: float = 0.
     And the number of the clip behind it, `background` (1,); -1 without a distractor render.
     """
     observation, info = env.reset(seed=seed)
+    if isinstance(expert, RandomPlay):
+        expert.reset(seed)
     noise = np.random.default_rng([seed, 0xAC7])  # apart from the environment's random numbers
     rows: list[dict[str, Any]] = []
     ended = False

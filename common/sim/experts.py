@@ -21,7 +21,7 @@ from common.cli import UserError
 from common.sim.rendering import import_simulator
 from common.tasks import get_task
 
-ExpertName = Literal["student", "laom", "scripted"]
+ExpertName = Literal["student", "laom", "scripted", "play"]
 Expert = Callable[[np.ndarray], np.ndarray]
 """A deterministic policy: the state of `common.sim.envs.make_env`, float32 (S,) or (B, S), to the action, float32
 (A,) or (B, A). Those of the Control Suite are not clipped."""
@@ -54,11 +54,13 @@ def load_expert(env: str, name: ExpertName, expert_dir: Path | None = None) -> E
 
     student: this project's small networks, `<env>.safetensors` in `experts/`. laom: the published policies that
     collected the paper's data, downloaded once to the user's cache. Both are read from `expert_dir` if it is given.
-    scripted: Meta-World's own, which come with its package.
+    scripted: Meta-World's own, which come with its package. play: no task, but random motions of its robot.
     """
-    names = ("scripted",) if get_task(env).suite == "dmw" else ("student", "laom")
+    names = ("scripted", "play") if get_task(env).suite == "dmw" else ("student", "laom")
     if name not in names:
         raise UserError(f"{env} has no {name} expert; choose --expert {' or '.join(names)}")
+    if name == "play":
+        return RandomPlay()
     if name == "scripted":
         policy = import_simulator("metaworld.policies").ENV_POLICY_MAP[f"{env}-v3"]()
         return functools.partial(scripted, policy=policy)
@@ -122,6 +124,32 @@ def scripted(state: np.ndarray, policy: Any) -> np.ndarray:
         warnings.filterwarnings("ignore", message="Constant")  # that it commands more than 1
         actions = [policy.get_action(row.copy()) for row in np.atleast_2d(state)]  # some write into it
     return np.clip(actions, -1, 1).astype(np.float32).reshape(*state.shape[:-1], -1)
+
+
+class RandomPlay:
+    """Moves Meta-World's hand from one random point to the next, and opens or closes its gripper at random times."""
+
+    LOW, HIGH = (-0.35, 0.45, 0.0), (0.35, 0.95, 0.35)  # m: where the tasks take place
+
+    def __init__(self) -> None:
+        self.reset(0)
+
+    def reset(self, seed: int) -> None:
+        self.rng = np.random.default_rng([seed, 0x91A7])
+        self.move_steps = self.grip_steps = 0
+        self.grip = self.rng.choice([-1, 1])
+
+    def __call__(self, state: np.ndarray) -> np.ndarray:
+        if not self.move_steps:
+            self.target = self.rng.uniform(self.LOW, self.HIGH)
+            self.gain = self.rng.uniform(2, 20)
+            self.move_steps = int(self.rng.integers(10, 46))
+        if not self.grip_steps:
+            self.grip = -self.grip
+            self.grip_steps = int(self.rng.integers(20, 71))
+        self.move_steps -= 1
+        self.grip_steps -= 1
+        return np.append(self.gain * (self.target - state[:3]), self.grip).clip(-1, 1).astype(np.float32)
 
 
 def relu(x: np.ndarray) -> np.ndarray:
