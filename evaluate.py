@@ -71,6 +71,8 @@ def open_test_set(args: Args, run_args: dict[str, Any]) -> Dataset:
     render = "distractor" if run_args["distractors"] else "clean"
     test_set = Dataset(folder.parent, run_args["env"], "test", render=render)
     meta = dataset_meta(args.run)
+    if not test_set.meta["action_dim"]:  # the run's actions have another dataset's columns
+        test_set.meta |= {name: meta[name] for name in ("action_dim", "action_mapping") if name in meta}
     fixed = ("renders", "image_size", "action_dim", "action_mapping") if test_set.render == "video" else meta
     if changed := [name for name in fixed if name in meta and test_set.meta.get(name, meta[name]) != meta[name]]:
         raise UserError(f"{folder} is not the dataset of {args.run}: {', '.join(changed)} differ; give its --data-dir")

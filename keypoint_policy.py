@@ -606,11 +606,13 @@ def main(args: Args) -> None:
     device = get_device(args.device)
     train_set, test_set = open_split(args, "train", ["frames", "masks"]), open_split(args, "test", ["frames"])
     actions, labelled = labels.read(train_set, args.actions)
+    if not len(labelled) and (args.labelled_only or args.actions == labels.TRUE):
+        raise UserError(f"{train_set.folder}: the actions {args.actions} have no labelled transitions to clone")
     args = replace(args, num_labels=(len(labelled),))
     run = Run(args, defaults(args.env, args.quick), __file__, train_set, has_lam=False)
     if run.is_finished(args):
         return
-    evaluation.check(train_set, test_set, args)
+    evaluation.check(train_set, test_set, args, needs_labels=False)
 
     poses = is_paused = None
     if is_recorded := train_set.render == "video":

@@ -3,10 +3,12 @@
     python label_actions.py --env push --mask-source sam --num-episodes 10 --name ten
     python keypoint_policy.py --env push --mask-source sam --actions ten
     python label_actions.py --env mine --mask-source sam --export inferred   # a CSV file for each recording
+    python label_actions.py --env mine --mask-source sam --labels-from data/play   # needs no labelled demonstration
 
-Kernel ridge regression maps the agent's motion around a frame to its action. The motion is read from the pose code,
-the principal components of the masked, blurred frame, which assumes a fixed camera. With --latents it is read from a
-trained run's latent actions. Cross-validation over the labelled episodes chooses blur, offsets and ridge penalty.
+Kernel ridge regression maps the agent's motion around a frame to its action. The motion is read from the part code:
+position, size and angle of rigid parts that learn from all videos to redraw the masked agent. It assumes a fixed
+camera. With --latents it is read from a trained run's latent actions. Cross-validation over the labelled episodes
+chooses offsets and ridge penalty.
 
 Recordings are first aligned with one scene, in geometry and color. Those for which that fails are named.
 """
@@ -15,11 +17,11 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 import pandas as pd
@@ -32,12 +34,14 @@ from sklearn.kernel_approximation import Nystroem
 from sklearn.model_selection import GroupKFold
 
 from common import pictures
-from common.cli import UserError, read_json, start_script, write_json
+from common.cli import UserError, atomic_path, read_json, start_script, write_json
 from common.data import Dataset, open_split
 from common.device import get_device
 from common.evaluation import outputs
-from common.robot import action_columns, action_offset, aligned, labels, pose
+from common.intervals import mean_interval
+from common.robot import action_columns, action_offset, aligned, borrowed, coverage, labels, parts, pose
 from common.robot.labels import FOLDS, choose_labelled, nmse, snap
+from importers.actions.exports import escaped
 from importers.dataset.export import export
 from trained.control import dataset_meta
 from trained.loading import load_run
@@ -52,13 +56,16 @@ SMOOTHING = 4  # steps: errors that last about this long count fully, and faster
 FAST_WEIGHT = 0.3
 RBF_WEIGHT = 0.3  # beside the linear kernel, which extrapolates to motions that no labelled episode has
 
+USELESS = 0.9  # an error of this share of the mean action's is no better than it
+FAR = 1.5  # a recording's distance from the labelled poses, relative to that in the cross-validation
+
 CODE_DIM = 48
 LANDMARKS = 384  # of the Nystroem approximation of the RBF kernel
 MAX_SAMPLES = 3000  # for principal components, and for cross-validation
 STRETCH = 50  # consecutive labels, by which cross-validation samples them
 CHUNK = 8192  # transitions whose features are computed at once
 
-Codes = dict[float | None, np.ndarray]  # by blur, None for latent actions: a row for each frame of a split
+Codes = dict[float | None, np.ndarray]  # by blur; 0: parts; None: latent actions. A row for each frame of a split
 
 
 @dataclass
@@ -70,11 +77,18 @@ class Args:
     num_labels: int | None = None
     """labelled transitions, drawn by whole episodes as in the method scripts; None: all"""
     num_episodes: int | None = None
-    """labelled episodes, instead of --num-labels"""
+    """labelled episodes, instead of --num-labels; with --labels-from it may be 0"""
+    labels_from: tuple[Path, ...] = field(default=(), kw_only=True)
+    """folders of other datasets of the same robot and camera, such as play, whose labels are used but not cloned"""
+    code: Literal["parts", "pose"] | None = field(default=None, kw_only=True)
+    """parts: learned from all videos; pose: principal components of the blurred agent, faster but only locally linear;
+    None: parts, unless the actions of this name were begun with pose"""
+    parts_updates: int = field(default=parts.UPDATES, kw_only=True)
+    """updates of the part code"""
     seed: int = 1
-    """seed of the choice of labels"""
+    """seed of the choice of labels, and of the part code"""
     latents: Path | None = None
-    """folder of a run that has finished stage 1: decode its latent actions instead of the pose code. This executes
+    """folder of a run that has finished stage 1: decode its latent actions instead of a --code. This executes
     the script that is saved in the folder, so take only runs that you trust"""
     mask_source: str | None = None
     """gt: the simulator's masks; sam or others: of make_masks.py; None: those of --latents, or gt"""
@@ -96,6 +110,12 @@ def pose_coder(train_set: Dataset, device: torch.device) -> Callable[[Dataset], 
     """A function from a split to its pose codes, one for each blur."""
     pose_code = pose.PoseCode(train_set, BLURS, CODE_DIM, device)
     return lambda dataset: dict(zip(BLURS, pose_code(dataset)))
+
+
+def parts_coder(train_set: Dataset, device: torch.device, seed: int, updates: int) -> Callable[[Dataset], Codes]:
+    """A function from a split to its part code."""
+    part_code = parts.PartCode(train_set, pose.PoseCode(train_set, BLURS[:1], 1, device), seed, updates)
+    return lambda dataset: {0: part_code(dataset)}
 
 
 def latent_coder(encode: Callable[[Dataset, np.ndarray], np.ndarray], train_set: Dataset) -> Callable[[Dataset], Codes]:
@@ -126,7 +146,7 @@ def consecutive(rows: np.ndarray, groups: np.ndarray) -> list[np.ndarray]:
 class Features:
     """Features of transitions in which ridge regression has a linear plus an RBF kernel.
 
-    They hold the code at t and, at each offset, the pose code's velocity or the latent action.
+    They hold the code at t and, at each offset, the code's velocity or the latent action.
     """
 
     def __init__(
@@ -218,13 +238,18 @@ def draw_actions(path: Path, train_set: Dataset, t: np.ndarray, predicted: np.nd
     pictures.save(figure, path)
 
 
-def cross_validate(train_set: Dataset, codes: Codes, labelled: np.ndarray) -> tuple[Features, float, np.ndarray]:
-    """The best features and ridge penalty, and their predictions for labelled transitions that the fit did not see."""
-    actions = train_set.rows["action"][labelled]
+def cross_validation_folds(train_set: Dataset, labelled: np.ndarray) -> tuple[np.ndarray, list[np.ndarray]]:
+    """The group of each labelled transition, which is its episode, and the rows that each fold holds out."""
     groups = train_set.episode_of(labelled)
     if groups[0] == groups[-1]:  # a single episode is cut into parts
         groups = np.arange(len(labelled)) * FOLDS // len(labelled)
-    folds = [held_out for _, held_out in GroupKFold(min(FOLDS, len(set(groups)))).split(labelled, groups=groups)]
+    return groups, [held_out for _, held_out in GroupKFold(min(FOLDS, len(set(groups)))).split(labelled, groups=groups)]
+
+
+def cross_validate(train_set: Dataset, codes: Codes, labelled: np.ndarray) -> tuple[Features, float, np.ndarray]:
+    """The best features and ridge penalty, and their predictions for labelled transitions that the fit did not see."""
+    actions = train_set.rows["action"][labelled]
+    groups, folds = cross_validation_folds(train_set, labelled)
 
     def filtered(rows: np.ndarray) -> np.ndarray:
         return np.concatenate([emphasize_slow(part) for part in consecutive(rows, groups)])
@@ -248,46 +273,96 @@ def cross_validate(train_set: Dataset, codes: Codes, labelled: np.ndarray) -> tu
     return min(good, key=lambda candidate: len(candidate[0].offsets))
 
 
-def label(
-    args: Args, train_set: Dataset, test_set: Dataset, coder: Callable[[Dataset], Codes], labelled: np.ndarray
-) -> dict[str, Any]:
-    """Fits the decoder and stores the actions of both splits. Returns its settings and errors."""
-    codes = coder(train_set)
-    stretches = np.split(labelled, range(STRETCH, len(labelled), STRETCH))
-    sample = np.concatenate(stretches[:: -(-len(labelled) // MAX_SAMPLES)])
-    features, penalty, predicted = cross_validate(train_set, codes, sample)
-    actions = train_set.rows["action"]
-    switches = labels.switches(train_set, actions[labelled])
-    predicted = snap(predicted, switches)
+def fit_decoder(dataset: Dataset, codes: Codes, labelled: np.ndarray, features: Features, penalty: float) -> np.ndarray:
+    """The ridge weights from all labels."""
     gram = moments = np.zeros(())
-    for episode in consecutive(labelled, train_set.episode_of(labelled)):
+    for episode in consecutive(labelled, dataset.episode_of(labelled)):
         for t in chunks(episode):
-            x = emphasize_slow(features(train_set, codes, t))
+            x = emphasize_slow(features(dataset, codes, t))
             gram = gram + x.T @ x
-            moments = moments + x.T @ emphasize_slow(actions[t])
-    weights = ridge(gram, moments, penalty)
+            moments = moments + x.T @ emphasize_slow(dataset.rows["action"][t])
+    return ridge(gram, moments, penalty)
+
+
+def nmse_interval(errors: np.ndarray, groups: np.ndarray, variance: float) -> list[float] | None:
+    """The 95% interval of the NMSE of errors (N, A). Those within a group depend on each other, so groups count."""
+    if not variance:
+        return None
+    sums = [part.sum() for part in consecutive(np.square(errors).mean(1), groups)]
+    interval = mean_interval([total * len(sums) / len(errors) / variance for total in sums])
+    return interval and [max(interval[0], 0), interval[1]]
+
+
+def write_coverage(path: Path, table: pd.DataFrame) -> list[str]:
+    """Saves a table of `coverage.table`, and returns what to print of it."""
+    with atomic_path(path) as temporary:
+        table.rename(index=escaped).to_csv(temporary, float_format="%.2f")
+    if table.empty:
+        return []
+    far = (table.distance > FAR).sum()
+    next_ones = ", ".join(table.label_next.dropna().sort_values().index)
+    return [
+        f"{far:,} of {len(table):,} unlabelled recordings lie over {FAR} times as far from the labelled poses as those "
+        f"of the cross-validation, so expect larger errors there ({path.name}). Label next: {next_ones}"
+    ]
+
+
+def label(
+    args: Args,
+    train_set: Dataset,
+    test_set: Dataset,
+    coder: Callable[[Dataset], Codes],
+    labelled: np.ndarray,
+    others: Sequence[Dataset] = (),
+) -> dict[str, Any]:
+    """Fits the decoder and stores the actions of both splits. Returns its settings and errors.
+
+    others: splits of `borrowed.open_all`, all of whose labels are used beside the transitions `labelled`.
+    """
+    joined = borrowed.Joined(train_set, others)
+    known = np.concatenate([labelled, joined.borrowed])
+    codes = coder(joined)
+    stretches = np.split(known, range(STRETCH, len(known), STRETCH))
+    sample = np.concatenate(stretches[:: -(-len(known) // MAX_SAMPLES)])
+    features, penalty, predicted = cross_validate(joined, codes, sample)
+    actions = joined.rows["action"]
+    switches = labels.switches(joined, actions[known])
+    predicted = snap(predicted, switches)
+    weights = fit_decoder(joined, codes, known, features, penalty)
 
     def infer(dataset: Dataset, codes: Codes) -> np.ndarray:
-        parts = [features(dataset, codes, t) @ weights for t in chunks(dataset.transitions)]
-        return snap(np.concatenate(parts).clip(-1, 1), switches)
+        inferred = [features(dataset, codes, t) @ weights for t in chunks(dataset.transitions)]
+        return snap(np.concatenate(inferred).clip(-1, 1), switches)
 
     labels.write(train_set, args.name, infer(train_set, codes), labelled)
     inferred = infer(test_set, coder(test_set))
     labels.write(test_set, args.name, inferred, labelled[:0])
-    draw_actions(labels.settings_path(train_set, args.name).with_suffix(".png"), train_set, sample, predicted)
-    variance = actions[labelled].var(0, dtype=np.float64).mean()
-    notes = aligned.describe([train_set, test_set])
+
+    path = labels.settings_path(train_set, args.name)
+    draw_actions(path.with_suffix(".png"), joined, sample, predicted)
+    notes = aligned.describe([train_set, test_set, *others])
+    code = codes[features.blur]
     if features.blur is not None:  # latent actions tell no pose
-        notes.append(action_offset.describe(train_set, codes[features.blur], labelled))
+        notes.append(action_offset.describe(joined, code, known))
+    groups, folds = cross_validation_folds(joined, sample)
+    distances = coverage.table(train_set, code, labelled, code[sample], folds)
+    notes += write_coverage(path.with_suffix(".coverage.csv"), distances)
+    true = actions[sample].clip(-1, 1)  # borrowed labels may exceed this dataset's range
+    variance = test_variance = actions[known].clip(-1, 1).var(0, dtype=np.float64).mean()
+    if others and len(test_set.labelled_episodes):  # other datasets' actions may vary far more
+        test_variance = test_set.rows["action"][test_set.labelled_transitions].var(0, dtype=np.float64).mean()
     return {
         "labels": len(labelled),
         "episodes": len(np.unique(train_set.episode_of(labelled))),
-        "blur": features.blur,
+        "borrowed_labels": len(joined.borrowed) or None,
+        "blur": features.blur or None,
         "offsets": features.offsets,
         "penalty": penalty,
-        "cross_validation_nmse": nmse(predicted, actions[sample], variance),
-        "test_nmse": nmse(inferred, test_set.rows["action"][test_set.transitions], variance),
-        "columns": column_errors(train_set, predicted, actions[sample]),
+        "cross_validation_nmse": nmse(predicted, true, variance),
+        "cross_validation_nmse_ci95": nmse_interval(predicted - true, groups, variance),
+        "test_nmse": nmse(inferred, test_set.rows["action"][test_set.transitions], test_variance),
+        "test_episodes": len(test_set.labelled_episodes),
+        "columns": column_errors(joined, predicted, true),
         "notes": notes,
     }
 
@@ -297,13 +372,34 @@ def report(path: Path) -> None:
     quality = read_json(path)
     errors = pd.DataFrame(quality.pop("columns")).T.infer_objects()
     notes = quality.pop("notes", [])
+    is_useless = (errors["mean action"] > 0) & (errors["inferred"] > USELESS * errors["mean action"])
+    if is_useless.any():
+        notes.append(f"warning: the inferred {', '.join(errors.index[is_useless])} are no better than the mean action")
+    if (quality["test_nmse"] or 0) > USELESS**2:
+        notes.append("warning: on the test split, the inferred actions are no better than the mean action")
+    if quality.get("borrowed_labels"):
+        notes.append("Cross-validated errors include the borrowed labels; on the task's own motions they may be larger")
     for name, value in quality.items():
         if name.endswith("nmse"):
             quality[name] = "not measured" if value is None else f"{value:.3f}"
+    if interval := quality.pop("cross_validation_nmse_ci95", None):
+        quality["cross_validation_nmse"] += f" (95% CI {interval[0]:.3f} to {interval[1]:.3f})"
     print(", ".join(f"{name} {value}" for name, value in quality.items() if value is not None))
     print(f"Errors on labelled transitions that the fit did not see:\n{errors.to_string(float_format='%.3g')}")
     for note in notes:
         print(note)
+
+
+def chosen_code(args: Args, train_set: Dataset) -> str | None:
+    """That of --code, or else of the stored actions: those that name none have the pose code. None with --latents."""
+    if args.latents:
+        if args.code:
+            raise UserError("give --code or --latents, not both")
+        return None
+    if args.parts_updates < 1:
+        raise UserError(f"--parts-updates {args.parts_updates}: must be at least 1")
+    recorded = labels.recorded_settings(train_set, args.name)
+    return args.code or (recorded.get("code", "pose") if recorded else "parts")
 
 
 def main(args: Args) -> None:
@@ -324,11 +420,21 @@ def main(args: Args) -> None:
     test_set = open_split(args, "test", fields)
     if args.latents and size != train_set.image_size:
         raise UserError(f"{train_set.folder} has frames of {train_set.image_size} pixels, {args.latents} of {size}")
-    labelled = choose_labelled(args, train_set)
+    has_actions = bool(train_set.meta["action_dim"])
+    others = borrowed.open_all(args.labels_from, train_set, needs_masks="masks" in fields)
+    lent = sum(len(other.labelled_transitions) for other in others)
+    labelled = choose_labelled(args, train_set, lent)
+    code = chosen_code(args, train_set)
 
     settings = {name: asdict(args)[name] for name in ("seed", "mask_source", "distractors")}
     settings |= {name: value for name, value in train_set.meta.items() if name.endswith(" masks")}
-    settings |= {} if args.align else {"align": False}  # earlier actions lack the setting
+    # Earlier actions lack these settings.
+    settings |= {} if args.align else {"align": False}
+    settings |= {"code": code, "parts_updates": args.parts_updates} if code == "parts" else {}
+    settings |= {"labels_from": [f"{one.env}, checksum {borrowed.checksum(one)}" for one in others]} if others else {}
+    if not has_actions:
+        settings["columns"] = action_columns.to_meta(action_columns.from_meta(train_set.meta))
+        labels.adopt_columns(test_set, settings["columns"])
     labels.claim(train_set, args.name, settings | {"num_labels": len(labelled), "latents_sha256": source})
     path = labels.settings_path(train_set, args.name).with_suffix(".quality.json")
     files = [path, *labels.files(train_set, args.name), *labels.files(test_set, args.name)]
@@ -339,11 +445,17 @@ def main(args: Args) -> None:
 
     if not all(file.exists() for file in files):
         path.unlink(missing_ok=True)
-        print(f"{train_set.folder.parent}: inferring actions from {len(labelled):,} labels", flush=True)
+        print(f"{train_set.folder.parent}: inferring actions from {len(labelled) + lent:,} labels", flush=True)
         if args.align:
             train_set, test_set = aligned.align(train_set, test_set)
-        coder = latent_coder(latent_actions, train_set) if args.latents else pose_coder(train_set, device)
-        write_json(path, label(args, train_set, test_set, coder, labelled))
+        if isinstance(train_set, aligned.Aligned):
+            others = [aligned.Aligned(other, train_set.scene) for other in others]
+        joined = borrowed.Joined(train_set, others)
+        if code == "parts":
+            coder = parts_coder(joined, device, args.seed, args.parts_updates)
+        else:
+            coder = latent_coder(latent_actions, joined) if args.latents else pose_coder(joined, device)
+        write_json(path, label(args, train_set, test_set, coder, labelled, others))
     report(path)
     if args.latents and (seen := getattr(run_args, "lam_labels", 0)):
         print(

@@ -10,8 +10,14 @@ import numpy as np
 from common.robot.scene import warped
 
 KINDS = ("shift", "turn", "zoom", "gain", "drift")
+CAMERAS = {"none": (), **{kind: (kind,) for kind in KINDS}, "all": KINDS}
+ENLARGED = 2  # the camera has more pixels than the dataset
 SHIFT, DEGREES, ZOOM, GAIN, DRIFT = 0.05, 3, 0.05, 0.4, 0.15
 DRIFT_PERIOD = 60  # frames
+
+
+def enlarged(frame: np.ndarray) -> np.ndarray:
+    return cv2.resize(frame, None, fx=ENLARGED, fy=ENLARGED, interpolation=cv2.INTER_NEAREST)
 
 
 class Change:

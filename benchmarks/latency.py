@@ -19,9 +19,9 @@ import torch
 import tyro
 
 from benchmarks import demo
-from benchmarks.changes import Change
+from benchmarks.changes import CAMERAS, Change
 from benchmarks.records import origin
-from benchmarks.robustness import CAMERAS, shipped_run
+from benchmarks.robustness import shipped_run
 from common.cli import start_script, write_json
 from common.sim.distractors import DistractorConfig
 from common.sim.envs import make_env

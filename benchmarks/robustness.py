@@ -18,7 +18,6 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Literal
 
-import av
 import cv2
 import numpy as np
 import pandas as pd
@@ -30,7 +29,7 @@ import label_actions
 import make_dataset
 import make_masks
 from benchmarks import demo
-from benchmarks.changes import KINDS, Change
+from benchmarks.changes import CAMERAS, KINDS, Change, enlarged
 from benchmarks.records import origin
 from benchmarks.ten_episodes import EVAL_SEED, SEGMENTER
 from common.cli import UserError, atomic_path, keep_settings, read_json, start_script, write_json
@@ -40,15 +39,14 @@ from common.intervals import rate_interval
 from common.sim.distractors import BackgroundPlayer, DistractorConfig, load_clips
 from common.sim.envs import make_test_env
 from common.tasks import get_task
+from common.video import write_h264
 from trained.control import Controller
 
 DATA = (
     "--env push --quick --seed 2 --image-size 128 --renders clean distractor --quality draft --episode-length 200 "
     "--train-transitions 12000 --test-transitions 300 --shard-transitions 2000 --workers 1"
 )
-CAMERAS = {"none": (), **{kind: (kind,) for kind in KINDS}, "all": KINDS}
 FPS = 30
-ENLARGED = 2  # the camera has more pixels than the dataset
 LABELLED = 10
 SEED = 1
 
@@ -73,10 +71,6 @@ class Args:
     """further flags of keypoint_policy.py"""
     record: Path | None = None
     """a JSON file to add the results to"""
-
-
-def enlarged(frame: np.ndarray) -> np.ndarray:
-    return cv2.resize(frame, None, fx=ENLARGED, fy=ENLARGED, interpolation=cv2.INTER_NEAREST)
 
 
 def with_pauses(t: np.ndarray, rng: np.random.Generator) -> np.ndarray:
@@ -107,15 +101,6 @@ def demonstrations(args: Args, split: str) -> Iterator[tuple[list[np.ndarray], n
         yield frames, actions
 
 
-def write_video(path: Path, frames: list[np.ndarray]) -> None:
-    with atomic_path(path) as temporary, av.open(str(temporary), "w") as container:
-        stream = container.add_stream("h264", rate=FPS, options={"preset": "veryfast", "crf": "18", "threads": "1"})
-        stream.height, stream.width, _ = frames[0].shape
-        for frame in frames:
-            container.mux(stream.encode(av.VideoFrame.from_ndarray(frame, format="rgb24")))
-        container.mux(stream.encode())
-
-
 def record_dataset(args: Args) -> None:
     """Films the demonstrations, imports them and makes their masks."""
     folder, data_dir = args.folder / args.training, args.folder / "data"
@@ -126,7 +111,7 @@ def record_dataset(args: Args) -> None:
                 if episode < LABELLED:
                     with atomic_path(folder / f"actions/{name}.csv") as path:
                         pd.DataFrame(actions, columns=["dx", "dy", "dz", "grip"]).to_csv(path, index=False)
-                write_video(folder / f"videos/{name}.mp4", frames)
+                write_h264(folder / f"videos/{name}.mp4", frames, FPS, crf=18)
     source = ["videos", folder / "videos", "--actions", folder / "actions", "--size", 128, "--workers", 1]
     words = [*source, "--name", args.training, "--data-dir", data_dir]
     import_data.main(tyro.cli(import_data.Source, args=[*map(str, words)]))

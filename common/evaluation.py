@@ -181,14 +181,15 @@ def env_maker(test_set: Dataset, args: Any) -> Callable[[], gymnasium.Env]:
     return partial(make_test_env, test_set.meta, test_set.render, args.clips_dir, args.eval_steps)
 
 
-def check(train_set: Dataset, test_set: Dataset, args: Any) -> None:
+def check(train_set: Dataset, test_set: Dataset, args: Any, needs_labels: bool = True) -> None:
     """Tries before training what its end needs: labels, clips and OpenGL. UserError if something is not there."""
     if getattr(args, "capture_video", False) and test_set.render == "video":
         raise UserError(f"--capture-video: {test_set.folder.parent} holds recordings, and has no simulator to roll out")
     if args.stages == "all" and "action" in train_set.rows:
-        if min(args.num_labels, default=0) < 1:
-            raise UserError("--num-labels takes one or more positive numbers")
-        train_set.labelled(max(args.num_labels), args.seed)
+        if needs_labels:
+            if min(args.num_labels, default=0) < 1:
+                raise UserError("--num-labels takes one or more positive numbers")
+            train_set.labelled(max(args.num_labels), args.seed)
         if test_set.render != "video":
             check_rollouts(test_set, args)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import av
@@ -14,17 +14,23 @@ FPS = 50
 HEIGHT = 256  # small frames are enlarged to about this, since players would blur them
 
 
+def write_h264(
+    path: Path, frames: Iterable[np.ndarray], fps: int, crf: int = 23, pixel_format: str = "yuv420p"
+) -> None:
+    """Writes uint8 frames (H, W, 3). One thread encodes them, so the file is the same on any number of cores."""
+    with atomic_path(path) as temporary, av.open(str(temporary), "w") as container:
+        stream = container.add_stream("h264", rate=fps, options={"preset": "veryfast", "crf": str(crf), "threads": "1"})
+        for number, frame in enumerate(frames):
+            if not number:
+                stream.height, stream.width, _ = frame.shape
+                stream.pix_fmt = pixel_format
+            container.mux(stream.encode(av.VideoFrame.from_ndarray(frame, format="rgb24")))
+        container.mux(stream.encode())
+
+
 def write_video(path: Path, episodes: Sequence[Sequence[np.ndarray]]) -> None:
     """Writes episodes of uint8 frames (H, W, 3) side by side. One that ends early holds its last frame."""
-    height, width, _ = episodes[0][0].shape
-    scale = max(1, HEIGHT // height)
-    with atomic_path(path) as temporary, av.open(str(temporary), "w") as container:
-        stream = container.add_stream("h264", rate=FPS, options={"preset": "veryfast"})
-        stream.height = scale * height
-        stream.width = scale * width * len(episodes)
-        stream.pix_fmt = "yuv420p"
-        for t in range(max(map(len, episodes))):
-            row = np.concatenate([episode[min(t, len(episode) - 1)] for episode in episodes], axis=1)
-            enlarged = row.repeat(scale, axis=0).repeat(scale, axis=1)
-            container.mux(stream.encode(av.VideoFrame.from_ndarray(enlarged, format="rgb24")))
-        container.mux(stream.encode())
+    scale = max(1, HEIGHT // len(episodes[0][0]))
+    steps = range(max(map(len, episodes)))
+    rows = (np.concatenate([episode[min(t, len(episode) - 1)] for episode in episodes], axis=1) for t in steps)
+    write_h264(path, (row.repeat(scale, axis=0).repeat(scale, axis=1) for row in rows), FPS)

@@ -53,11 +53,13 @@ def held_out_error(x: np.ndarray, actions: np.ndarray, groups: np.ndarray, penal
 
 def estimate(dataset: Dataset, code: np.ndarray, labelled: np.ndarray) -> Offset | None:
     """From a pose code (T, dim) and the true actions of the transitions `labelled`. None if no offset fits."""
+    if len(labelled) < labels.FOLDS:
+        return None
     t = labelled[:: -(-len(labelled) // MAX_SAMPLES)]
     actions = dataset.rows["action"][t].astype(np.float64)
     actions = np.delete(actions, [*labels.switches(dataset, actions)], axis=1)  # a gripper takes its time
     variance = actions.var(0).mean() if actions.size else 0
-    if len(t) < labels.FOLDS or variance < 1e-10:
+    if variance < 1e-10:
         return None
     actions = (actions - actions.mean(0)) / np.sqrt(variance)
     groups = dataset.episode_of(t)

@@ -31,7 +31,7 @@ from common.robot.scene import (
     ungained,
     warped,
 )
-from common.robot.sources import read_listing
+from common.robot.sources import recording_names
 
 PROBES = 7  # frames of an episode that tell where its camera stands
 CANDIDATES = 32  # episodes among which the most typical is chosen
@@ -157,8 +157,7 @@ class Aligned(Dataset):
     @functools.cached_property
     def names(self) -> list[str]:
         """The recording of each episode."""
-        listed = [row["recording"] for row in read_listing(self.folder.parent) if row["split"] == self.split]
-        return listed or [f"{self.split}/{episode:05d}" for episode in range(len(self.cameras))]
+        return recording_names(self)
 
 
 def align(train_set: Dataset, test_set: Dataset) -> tuple[Dataset, Dataset]:

@@ -57,6 +57,12 @@ def recorded_settings(dataset: Dataset, name: str) -> dict[str, Any]:
     return read_json(path) if path.exists() else {}
 
 
+def adopt_columns(dataset: Dataset, columns: dict[str, Any]) -> None:
+    """Gives a split without actions those columns of `action_columns.to_meta`, with NaN in every row."""
+    dataset.meta |= columns
+    dataset.rows["action"] = np.full((dataset.shard_start[-1], columns["action_dim"]), np.nan, np.float32)
+
+
 def inputs_of(dataset: Dataset, name: str, split: str) -> Dataset | None:
     """A split with the render and masks from which these actions are inferred; None if the masks have been deleted."""
     settings = recorded_settings(dataset, name)
@@ -75,6 +81,9 @@ def require_current(dataset: Dataset, name: str, split: str) -> None:
     if inputs is None:
         return
     settings = recorded_settings(dataset, name)
+    has_other_columns = "columns" in settings and bool(inputs.meta["action_dim"])
+    if "columns" in settings:
+        adopt_columns(inputs, settings["columns"])
     has_other_masks = any(inputs.meta.get(key) != value for key, value in settings.items() if key.endswith(" masks"))
     for shard, path in enumerate(files(inputs, name)):
         if not path.exists():
@@ -87,7 +96,7 @@ def require_current(dataset: Dataset, name: str, split: str) -> None:
             changed = "frames"
         elif before[1] != now[1] or has_other_masks:
             changed = "masks"
-        elif not np.array_equal(true[stored["labelled"]], stored["action"][stored["labelled"]]):
+        elif has_other_columns or not np.array_equal(true[stored["labelled"]], stored["action"][stored["labelled"]]):
             changed = "true actions"
         else:
             frames_file = inputs.folder / f"{shard:05d}.h5"
@@ -130,6 +139,7 @@ def read(dataset: Dataset, name: str) -> tuple[np.ndarray, np.ndarray]:
     """The actions (T, A) of a split, and the transitions whose action is the true one.
 
     Adds their settings and a checksum to `dataset.meta`, since a run depends on them. UserError if they are stale.
+    A dataset without actions also takes on the columns of the one that lent its labels.
     """
     if name == TRUE:
         if "action" not in dataset.rows:
@@ -141,6 +151,8 @@ def read(dataset: Dataset, name: str) -> tuple[np.ndarray, np.ndarray]:
         raise UserError(f"{missing[0]} is missing; make the actions with `{command}`, or use --actions {TRUE}")
     settings = dataset.meta[f"{name} actions"] = read_json(settings_path(dataset, name))
     require_current(dataset, name, dataset.split)
+    if "columns" in settings:
+        adopt_columns(dataset, settings["columns"])
     shards = [open_arrays(path) for path in paths]
     if all("checksums" in shard for shard in shards):
         inputs = [part for shard in shards for part in (shard["checksums"], shard["action"][shard["labelled"]])]
@@ -149,23 +161,26 @@ def read(dataset: Dataset, name: str) -> tuple[np.ndarray, np.ndarray]:
     return np.concatenate([shard["action"] for shard in shards]), labelled
 
 
-def choose_labelled(args: Any, train_set: Dataset) -> np.ndarray:
-    """The transitions whose true actions may be used, sorted. args: num_labels, num_episodes and seed."""
+def choose_labelled(args: Any, train_set: Dataset, borrowed: int = 0) -> np.ndarray:
+    """The transitions whose true actions may be used, sorted. args: num_labels, num_episodes and seed.
+
+    borrowed: the number of labels from other datasets. With these, none are needed of this one.
+    """
     if "action" not in train_set.rows:
-        raise UserError(f"{train_set.folder} has no actions to learn from")
+        raise UserError(f"{train_set.folder} has no actions to learn from; name a dataset that has with --labels-from")
     if args.num_labels is not None and args.num_episodes is not None:
         raise UserError("give --num-labels or --num-episodes, not both")
     count = len(train_set.labelled_transitions) if args.num_labels is None else args.num_labels
     if args.num_episodes is not None:
         episodes = train_set.labelling_order(args.seed)
-        if not 1 <= args.num_episodes <= len(episodes):
+        if not (0 if borrowed else 1) <= args.num_episodes <= len(episodes):
             raise UserError(
                 f"--num-episodes {args.num_episodes}: {train_set.folder} has {len(episodes):,} with actions"
             )
         count = sum(map(len, episodes[: args.num_episodes]))
-    if count < FOLDS:
+    if count < 0 or count + borrowed < FOLDS:
         raise UserError(f"{train_set.folder}: {count} labels are too few, cross-validation needs {FOLDS}")
-    return train_set.labelled(count, args.seed)
+    return train_set.labelled(count, args.seed) if count else np.empty(0, np.int64)
 
 
 def snap(actions: np.ndarray, switches: dict[int, np.ndarray]) -> np.ndarray:

@@ -7,12 +7,15 @@ import warnings
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from common import media
 from common.cli import UserError, open_hdf5
+
+if TYPE_CHECKING:
+    from common.data import Dataset
 
 UNKNOWN_FRAME = -1
 
@@ -44,6 +47,12 @@ def read_listing(folder: Path) -> list[dict[str, str]]:
         return []
     with media.naming(path), open(path, newline="", encoding="utf-8") as file:
         return list(csv.DictReader(file))
+
+
+def recording_names(dataset: Dataset) -> list[str]:
+    """The recording of each episode of a split."""
+    listed = [row["recording"] for row in read_listing(dataset.folder.parent) if row["split"] == dataset.split]
+    return listed or [f"{dataset.split}/{episode:05d}" for episode in range(len(dataset.episode_start) - 1)]
 
 
 def episode_lengths(shard: Path) -> list[int]:

@@ -1,0 +1,141 @@
+"""Labels from other datasets of the same robot and camera, such as play or another task's demonstrations.
+
+    others = open_all(folders, train_set)
+    joined = Joined(train_set, others)    # its `borrowed` transitions have actions on the scale of `train_set`
+
+They teach the decoder of label_actions.py, and no policy clones them.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+
+from common.cli import UserError
+from common.data import Dataset
+from common.robot import action_columns, labels
+from common.robot.action_columns import Column
+from common.robot.sources import source_file
+from common.tasks import get_task
+
+MAX_RANGE_RATIO = 8  # of two datasets' ranges of a column; centimeters and millimeters differ by more
+
+
+def frame_rate(dataset: Dataset) -> float | None:
+    """Frames per second, if the import knew them."""
+    path = source_file(dataset.folder / "00000.h5")
+    steps = np.diff(np.load(path)["time"]) if path.exists() else np.empty(0)
+    return float(f"{1 / np.median(steps[steps > 0]):.2g}") if (steps > 0).any() else None
+
+
+def geometry(dataset: Dataset) -> dict[str, Any]:
+    """What must be the same for a motion in the frames to mean the same action. None: unknown."""
+    shared = {"render": dataset.render, "frame size": dataset.image_size}
+    if dataset.render != "video":
+        task = get_task(dataset.meta["env"])
+        robot = "Meta-World" if task.suite == "dmw" else task.name.partition("-")[0]
+        return shared | {"robot": robot, "camera": task.camera}
+    aspect_ratios = [round(width / height, 2) for height, width in dataset.meta.get("source_shapes", [])]
+    aspect_ratio = aspect_ratios[0] if len(set(aspect_ratios)) == 1 else None
+    fit = None if aspect_ratio == 1 else dataset.meta.get("fit")
+    return shared | {"aspect ratio": aspect_ratio, "--fit": fit, "frame rate": frame_rate(dataset)}
+
+
+def mismatch(own: Column, other: Column) -> str | None:
+    """Why the values of another dataset's column are not in the units of this one; None if they may be."""
+    if "still" in (own.kind, other.kind):
+        return None
+    if own.kind != other.kind:
+        return f"is a {other.kind} column, not a {own.kind} one"
+    if own.merge != other.merge:
+        return f"was merged by {other.merge}, not by {own.merge}"
+    if own.kind == "category":
+        unknown = [value for value in other.values if value not in own.values + other.unseen]
+        return f"has the unknown category {unknown[0]}" if unknown else None
+    ratio = (other.high - other.low) / (own.high - own.low)
+    if own.kind == "continuous":
+        fits = 1 / MAX_RANGE_RATIO < ratio < MAX_RANGE_RATIO and other.low < own.high and own.low < other.high
+    else:
+        fits = np.isclose(ratio, 1) and (own.kind == "angle" or np.isclose(own.low, other.low))
+    return (
+        None if fits else f"has other units: {other.low:.3g} to {other.high:.3g}, not {own.low:.3g} to {own.high:.3g}"
+    )
+
+
+def require_compatible(own: Dataset, other: Dataset) -> None:
+    """UserError that names the first difference in frame geometry, columns or units."""
+    prefix = f"--labels-from {other.folder.parent}"
+    theirs = geometry(other)
+    for name, value in geometry(own).items():
+        if None not in (value, theirs.get(name)) and value != theirs[name]:
+            raise UserError(f"{prefix}: its {name} is {theirs[name]}, and that of {own.folder.parent} is {value}")
+    columns = {column.name: column for column in action_columns.from_meta(other.meta)}
+    names = [column.name for column in action_columns.from_meta(own.meta)]
+    if set(names) != set(columns):
+        raise UserError(f"{prefix}: its action columns are {', '.join(columns)}, not {', '.join(names)}")
+    for column in action_columns.from_meta(own.meta):
+        if reason := mismatch(column, columns[column.name]):
+            raise UserError(f"{prefix}: {column.name} {reason} as in {own.folder.parent}")
+
+
+def open_all(folders: Sequence[Path], own: Dataset, needs_masks: bool = True) -> list[Dataset]:
+    """The train splits of these datasets. If `own` has no actions, it takes on the first one's columns."""
+    others: list[Dataset] = []
+    for folder in folders:
+        prefix = f"--labels-from {folder}"
+        if not (folder / "meta.json").exists():
+            raise UserError(f"{prefix}: it has no meta.json; give a dataset's folder, such as data/play")
+        if any(folder.samefile(each.folder.parent) for each in (own, *others)):
+            raise UserError(f"{prefix}: its labels are used already")
+        folder = folder if folder.name.strip(".") else folder.resolve()
+        other = Dataset(folder.parent, folder.name, "train", render=own.render, mask_source=own.mask_source)
+        if not len(other.labelled_episodes):
+            raise UserError(f"{prefix}: its train split has no actions")
+        if needs_masks and not other.has_masks:
+            raise UserError(f"{prefix}: it has no {own.mask_source} masks; both datasets need the same --mask-source")
+        if not own.meta["action_dim"]:
+            labels.adopt_columns(own, action_columns.to_meta(action_columns.from_meta(other.meta)))
+        require_compatible(own, other)
+        others.append(other)
+    return others
+
+
+def checksum(dataset: Dataset) -> int:
+    """Of a split's frames, masks and actions."""
+    shards = [labels.checksums(dataset, shard) for shard in range(len(dataset.shards))]
+    return zlib.crc32(dataset.rows["action"][dataset.labelled_transitions].tobytes() + np.array(shards).tobytes())
+
+
+def converted_actions(other: Dataset, columns: Sequence[Column]) -> np.ndarray:
+    """A dataset's actions (T, A) as another with these columns would store them. They may exceed -1 to 1."""
+    actions = np.full((other.shard_start[-1], sum(column.width for column in columns)), np.nan, np.float32)
+    t = other.labelled_transitions
+    values = action_columns.decode(action_columns.from_meta(other.meta), other.rows["action"][t])
+    actions[t] = np.hstack([column.encode(values[column.name]) for column in columns])
+    return actions
+
+
+class Joined(Dataset):
+    """A split with the episodes of others behind its own, which keep their numbers. Only for `read` and `batch`."""
+
+    def __init__(self, own: Dataset, others: Sequence[Dataset]) -> None:
+        cached = ("transitions", "labelled_episodes", "labelled_transitions")
+        vars(self).update({name: value for name, value in vars(own).items() if name not in cached})
+        self.parts = [own, *others]
+        self.shard_start = np.cumsum([0, *(part.shard_start[-1] for part in self.parts)])
+        starts = [start + part.episode_start[:-1] for start, part in zip(self.shard_start, self.parts)]
+        self.episode_start = np.concatenate([*starts, self.shard_start[-1:]])
+        columns = action_columns.from_meta(own.meta)
+        actions = [own.rows["action"], *(converted_actions(other, columns) for other in others)]
+        self.rows = {"action": np.concatenate(actions)}
+        self.borrowed = self.labelled_transitions[self.labelled_transitions >= self.shard_start[1]]
+
+    def read(self, name: str, index: np.ndarray, pin: bool = False) -> torch.Tensor:
+        groups = np.split(index, np.searchsorted(index[:, 0], self.shard_start[1:-1]))
+        reads = zip(self.parts, self.shard_start, groups)
+        return torch.cat([part.read(name, rows - start, pin) for part, start, rows in reads if len(rows)])
