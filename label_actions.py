@@ -5,10 +5,10 @@
     python label_actions.py --env mine --mask-source sam --export inferred   # a CSV file for each recording
     python label_actions.py --env mine --mask-source sam --labels-from data/play   # needs no labelled demonstration
 
-Kernel ridge regression maps the agent's motion around a frame to its action. The motion is read from the part code:
-position, size and angle of rigid parts that learn from all videos to redraw the masked agent. It assumes a fixed
-camera. With --latents it is read from a trained run's latent actions. Cross-validation over the labelled episodes
-chooses offsets and ridge penalty.
+Kernel ridge regression maps the agent's motion around a frame to its action. The motion is read from a code of the
+masked agent, which assumes a fixed camera: rigid parts that learn from all videos to redraw it, and principal
+components of the blurred frame. With --latents it is read from a trained run's latent actions. Cross-validation over
+the labelled episodes chooses blur, offsets and ridge penalty.
 
 Recordings are first aligned with one scene, in geometry and color. Those for which that fails are named.
 """
@@ -39,7 +39,7 @@ from common.data import Dataset, open_split
 from common.device import get_device
 from common.evaluation import outputs
 from common.intervals import mean_interval
-from common.robot import action_columns, action_offset, aligned, borrowed, coverage, labels, parts, pose
+from common.robot import action_columns, action_offset, aligned, borrowed, coverage, labels, learned_code, pose
 from common.robot.labels import FOLDS, choose_labelled, nmse, snap
 from importers.actions.exports import escaped
 from importers.dataset.export import export
@@ -65,7 +65,7 @@ MAX_SAMPLES = 3000  # for principal components, and for cross-validation
 STRETCH = 50  # consecutive labels, by which cross-validation samples them
 CHUNK = 8192  # transitions whose features are computed at once
 
-Codes = dict[float | None, np.ndarray]  # by blur; 0: parts; None: latent actions. A row for each frame of a split
+Codes = dict[float | None, np.ndarray]  # by blur, None for latent actions: a row for each frame of a split
 
 
 @dataclass
@@ -80,13 +80,13 @@ class Args:
     """labelled episodes, instead of --num-labels; with --labels-from it may be 0"""
     labels_from: tuple[Path, ...] = field(default=(), kw_only=True)
     """folders of other datasets of the same robot and camera, such as play, whose labels are used but not cloned"""
-    code: Literal["parts", "pose"] | None = field(default=None, kw_only=True)
-    """parts: learned from all videos; pose: principal components of the blurred agent, faster but only locally linear;
-    None: parts, unless the actions of this name were begun with pose"""
-    parts_updates: int = field(default=parts.UPDATES, kw_only=True)
-    """updates of the part code"""
+    code: Literal["learned", "pose"] | None = field(default=None, kw_only=True)
+    """pose: principal components of the blurred agent, which are linear only near the labelled poses; learned: with
+    rigid parts, which take about two core-minutes; None: learned, unless these actions were begun with pose"""
+    code_updates: int = field(default=learned_code.UPDATES, kw_only=True)
+    """updates of the learned code"""
     seed: int = 1
-    """seed of the choice of labels, and of the part code"""
+    """seed of the choice of labels, and of the learned code"""
     latents: Path | None = None
     """folder of a run that has finished stage 1: decode its latent actions instead of a --code. This executes
     the script that is saved in the folder, so take only runs that you trust"""
@@ -112,10 +112,11 @@ def pose_coder(train_set: Dataset, device: torch.device) -> Callable[[Dataset], 
     return lambda dataset: dict(zip(BLURS, pose_code(dataset)))
 
 
-def parts_coder(train_set: Dataset, device: torch.device, seed: int, updates: int) -> Callable[[Dataset], Codes]:
-    """A function from a split to its part code."""
-    part_code = parts.PartCode(train_set, pose.PoseCode(train_set, BLURS[:1], 1, device), seed, updates)
-    return lambda dataset: {0: part_code(dataset)}
+def learned_coder(args: Args, joined: borrowed.Joined, device: torch.device) -> Callable[[Dataset], Codes]:
+    """A function from a split to its learned codes, one for each blur of the pose code in them."""
+    pose_code = pose.PoseCode(joined, BLURS, CODE_DIM, device)
+    code = learned_code.LearnedCode(joined, pose_code, joined.borrowed, args.seed, args.code_updates)
+    return lambda dataset: dict(zip(BLURS, code(dataset)))
 
 
 def latent_coder(encode: Callable[[Dataset, np.ndarray], np.ndarray], train_set: Dataset) -> Callable[[Dataset], Codes]:
@@ -355,7 +356,7 @@ def label(
         "labels": len(labelled),
         "episodes": len(np.unique(train_set.episode_of(labelled))),
         "borrowed_labels": len(joined.borrowed) or None,
-        "blur": features.blur or None,
+        "blur": features.blur,
         "offsets": features.offsets,
         "penalty": penalty,
         "cross_validation_nmse": nmse(predicted, true, variance),
@@ -378,7 +379,7 @@ def report(path: Path) -> None:
     if (quality["test_nmse"] or 0) > USELESS**2:
         notes.append("warning: on the test split, the inferred actions are no better than the mean action")
     if quality.get("borrowed_labels"):
-        notes.append("Cross-validated errors include the borrowed labels; on the task's own motions they may be larger")
+        notes.append("Cross-validation includes borrowed labels, which the learned code has seen: expect larger errors")
     for name, value in quality.items():
         if name.endswith("nmse"):
             quality[name] = "not measured" if value is None else f"{value:.3f}"
@@ -396,10 +397,10 @@ def chosen_code(args: Args, train_set: Dataset) -> str | None:
         if args.code:
             raise UserError("give --code or --latents, not both")
         return None
-    if args.parts_updates < 1:
-        raise UserError(f"--parts-updates {args.parts_updates}: must be at least 1")
+    if args.code_updates < 1:
+        raise UserError(f"--code-updates {args.code_updates}: must be at least 1")
     recorded = labels.recorded_settings(train_set, args.name)
-    return args.code or (recorded.get("code", "pose") if recorded else "parts")
+    return args.code or (recorded.get("code", "pose") if recorded else "learned")
 
 
 def main(args: Args) -> None:
@@ -430,7 +431,7 @@ def main(args: Args) -> None:
     settings |= {name: value for name, value in train_set.meta.items() if name.endswith(" masks")}
     # Earlier actions lack these settings.
     settings |= {} if args.align else {"align": False}
-    settings |= {"code": code, "parts_updates": args.parts_updates} if code == "parts" else {}
+    settings |= {"code": code, "code_updates": args.code_updates} if code == "learned" else {}
     settings |= {"labels_from": [f"{one.env}, checksum {borrowed.checksum(one)}" for one in others]} if others else {}
     if not has_actions:
         settings["columns"] = action_columns.to_meta(action_columns.from_meta(train_set.meta))
@@ -451,8 +452,8 @@ def main(args: Args) -> None:
         if isinstance(train_set, aligned.Aligned):
             others = [aligned.Aligned(other, train_set.scene) for other in others]
         joined = borrowed.Joined(train_set, others)
-        if code == "parts":
-            coder = parts_coder(joined, device, args.seed, args.parts_updates)
+        if code == "learned":
+            coder = learned_coder(args, joined, device)
         else:
             coder = latent_coder(latent_actions, joined) if args.latents else pose_coder(joined, device)
         write_json(path, label(args, train_set, test_set, coder, labelled, others))

@@ -2,7 +2,7 @@
 
     pip install gymnasium-robotics==1.4.2
     python -m benchmarks.fetch --task push
-    python -m benchmarks.fetch --task push --labels parts --seeds 1 --cameras none all
+    python -m benchmarks.fetch --task push --labels learned --seeds 1 --cameras none all
 
 Demonstrations become mp4 files and CSV logs. They are imported, get distilled SAM masks from one box, and actions from
 ten of the logs. A Controller then drives the simulator. Rerun the same command to resume.
@@ -45,22 +45,22 @@ PLAY_STEPS = 60 * FPS
 DEMONSTRATIONS, PLAY, ROLLOUTS = 10_000, 20_000, 100_000
 BOXES = {"push": "42 0 82 77", "pick-and-place": "44 0 84 82"}  # the robot in the first frame
 LATENTS = "--laptop --stages lam --probe-size 10 --batch-size 16 --lam-updates 1500"
-Labels = Literal["parts", "pose", "MaskLAM", "play", "play+ten", "alone", "true"]
+Labels = Literal["learned", "pose", "MaskLAM", "play", "play+ten", "alone", "true"]
 
 
 @dataclass
 class Args:
     task: Literal["push", "pick-and-place"] = "push"
-    labels: tuple[Labels, ...] = ("parts", "alone", "true")
-    """what the policies clone. parts, pose, MaskLAM: actions inferred from ten labelled episodes by that code, or by z;
-    play: by the part code from a minute of random play; alone: only the ten episodes; true: all true actions"""
+    labels: tuple[Labels, ...] = ("learned", "alone", "true")
+    """what the policies clone. learned, pose, MaskLAM: actions inferred from ten labelled episodes by that code or z;
+    play: by the learned code from a minute of random play; alone: only the ten episodes; true: all true actions"""
     seeds: tuple[int, ...] = (1, 2, 3)
     """of the weights, the choice of labelled episodes and the rollouts"""
     cameras: tuple[str, ...] = ("none",)
     """changes in the rollouts: none, shift, turn, zoom, gain, drift or all"""
     half_changed: bool = False
     """every other demonstration is filmed under all changes"""
-    demonstrations: int = 200
+    demonstrations: int = 400
     episodes: int = 50
     """rollouts of each policy under each camera"""
     folder: Path = Path("runs/fetch")
@@ -131,7 +131,7 @@ def infer_actions(args: Args, source: str, seed: int) -> str:
         masklam.main(tyro.cli(masklam.Args, args=words, default=masklam.defaults(args.name, False, laptop=True)))
         flags += ["--latents", str(args.folder / "runs/masklam" / args.name / f"z/seed{seed}")]
     else:
-        flags += ["--code", "pose" if source == "pose" else "parts"]
+        flags += ["--code", "pose" if source == "pose" else "learned"]
     if source.startswith("play"):
         flags += ["--labels-from", str(args.folder / "data" / f"fetch-{args.task}-play")]
     words = [*shared_flags(args, seed), *flags, *shlex.split(args.label_flags)]
@@ -151,7 +151,7 @@ def label_quality(args: Args, name: str) -> dict[str, Any]:
 
 def train(args: Args, source: str, seed: int) -> tuple[Path, dict[str, Any] | None]:
     """The folder of a finished policy, and the quality of the inferred actions that it cloned."""
-    actions = "true" if source == "true" else infer_actions(args, "parts" if source == "alone" else source, seed)
+    actions = "true" if source == "true" else infer_actions(args, "learned" if source == "alone" else source, seed)
     flags = ["--actions", actions, "--variant", source, "--runs-dir", str(args.folder / "runs")]
     flags += ["--labelled-only"] if source == "alone" else []
     words = [*shared_flags(args, seed), *flags, *shlex.split(args.policy_flags)]

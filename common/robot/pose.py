@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 import numpy as np
 import torch
@@ -103,10 +103,20 @@ class PoseCode:
             rows = (pool.T @ agent.flatten(2)).unflatten(2, (-1, 4))
             yield rows.movedim(-1, 1) @ pool
 
+    def project(self, grids: Tensor) -> Tensor:
+        """The codes (blurs, B, dim) of a batch of grids."""
+        return (grids.flatten(1) - self.mean) @ self.weights
+
+    def of_all_frames(self, dataset: Dataset, encode: Callable[[Tensor], Tensor]) -> np.ndarray:
+        """A function like `project` of all frames of a split: float32 (blurs, T, ...)."""
+        frames = np.arange(dataset.shard_start[-1])
+        for start, grids in zip(frames[::BATCH_SIZE], self.grids(dataset, frames)):
+            batch = encode(grids).cpu().numpy()
+            if not start:
+                codes = np.empty((len(batch), len(frames), batch.shape[2]), np.float32)
+            codes[:, start : start + BATCH_SIZE] = batch
+        return codes
+
     def __call__(self, dataset: Dataset) -> np.ndarray:
         """The codes of all frames of a split: float32 (blurs, T, dim)."""
-        frames = np.arange(dataset.shard_start[-1])
-        codes = np.empty((len(self.weights), len(frames), self.weights.shape[2]), np.float32)
-        for start, grid in zip(frames[::BATCH_SIZE], self.grids(dataset, frames)):
-            codes[:, start : start + BATCH_SIZE] = ((grid.flatten(1) - self.mean) @ self.weights).cpu().numpy()
-        return codes
+        return self.of_all_frames(dataset, self.project)
