@@ -108,7 +108,9 @@ def main(args: Args) -> float:
     source = [str(folder / "videos"), "--actions", str(folder / "actions"), "--size", str(train_set.image_size)]
     import_data.main(tyro.cli(import_data.Source, args=["videos", *source, "--name", NAME, *data]))
     make_masks.main(make_masks.Args(NAME, student=SEGMENTER, data_dir=folder / "data"))
-    label_actions.main(label_actions.Args(NAME, mask_source="sam", export=folder / "export", data_dir=folder / "data"))
+    label_actions.main(
+        label_actions.Args(NAME, mask_source="sam", code="pose", export=folder / "export", data_dir=folder / "data")
+    )
     flags = ["--env", NAME, "--mask-source", "sam", "--seed", str(args.seed), *shlex.split(args.policy_flags), *data]
     flags += ["--runs-dir", str(folder / "runs"), "--variant", "default"]
     keypoint_policy.main(tyro.cli(keypoint_policy.Args, args=flags))

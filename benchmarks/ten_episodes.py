@@ -1,7 +1,8 @@
 """Keypoint policies from ten labelled episodes on the paper's Meta-World tasks: data, masks, labels, runs and tables.
 
     python -m benchmarks.ten_episodes
-    python -m benchmarks.ten_episodes --tasks push --seeds 1 --labels pose alone true
+    python -m benchmarks.ten_episodes --tasks push --seeds 1 --labels learned alone true
+    python -m benchmarks.ten_episodes --labels play --seeds 1   # no labelled episode, but one minute of random play
 
 Rerun the same command to resume. Every run has one thread, and a log in <runs-dir>/logs.
 """
@@ -14,7 +15,7 @@ import shlex
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -36,6 +37,8 @@ DATA = (
     "make_dataset.py --quick --seed 2 --image-size 128 --renders distractor --quality draft --episode-length 200 "
     "--train-transitions 16000 --test-transitions 1000 --shard-transitions 2000"
 )
+PLAY_TASK = "reach"
+PLAY = "--expert play --train-transitions 4800"  # a minute, at 80 steps a second
 SEGMENTER = ROOT / "pretrained" / "metaworld-segmenter.pt"
 POLICY = "keypoint_policy.py --mask-source sam --eval-episodes 50 --eval-steps 200 --eval-envs 1 --capture-video"
 EVAL_SEED = 10  # plus the run's seed
@@ -48,22 +51,25 @@ LATENTS = {
     "MaskLAM": f"masklam.py {STAGE_1} --lam-updates 1000 --mask-source sam",
     "MaskLAM-flags": f"masklam.py {STAGE_1} --lam-updates 1600 --mask-source sam "
     "--predict-mask 1 --latent-tanh --latent-dim 512 --fdm-reduction 2",
+    "MaskLAM-patch": "masklam.py --laptop --stages lam --probe-size 100 --batch-size 16 --lam-updates 1500 "
+    "--mask-source sam",
 }
 IDM = (
     "-m baselines.idm --quick --encoder strided --swap-backgrounds --mask-source sam --idm-updates 1500 --idm-lr 2e-3 "
     "--probe-size 100 --policy-updates 1 --eval-episodes 1 --eval-steps 1"  # only its labels are used
 )
-LABELS = [*LATENTS, "pose", "IDM", "IDM-masked", "alone", "true"]
+LABELS = [*LATENTS, "pose", "learned", "play", "IDM", "IDM-masked", "alone", "true"]
 
 
 @dataclass
 class Args:
     tasks: tuple[str, ...] = tuple(DMW)
     """Meta-World tasks"""
-    labels: tuple[str, ...] = ("pose",)
-    """what the policies clone. pose: actions inferred from the pose code; LAPO, MaskLAM, MaskLAM-flags: from their z;
-    IDM: by a supervised inverse dynamics model; IDM-masked: by one that gets masks and several offsets, as the pose
-    code does; alone: only the labelled episodes; true: all true actions"""
+    labels: tuple[str, ...] = ("learned",)
+    """what the policies clone. learned, pose: actions inferred from that code; LAPO, MaskLAM, MaskLAM-flags,
+    MaskLAM-patch: from their z; IDM: by a supervised inverse dynamics model; IDM-masked: by one that gets masks and
+    several offsets, as the codes do; play: from the learned code with the labels of random play, and none of the
+    task's; alone: only the labelled episodes; true: all true actions"""
     episodes: tuple[int, ...] = (10,)
     """numbers of labelled episodes"""
     seeds: tuple[int, ...] = (1, 2, 3)
@@ -103,17 +109,26 @@ def train(args: Args, task: str, variant: str, seed: int, command: str) -> Path:
     return folder
 
 
-def render(args: Args, task: str) -> None:
+def render(args: Args, task: str, flags: str = "") -> None:
     """Makes a task's dataset, on all cores."""
     meta = args.data_dir / task / "meta.json"
     seed = ["--seed", read_json(meta).get("seed", 0)] if meta.exists() else []  # an earlier release took another
-    execute(args, task, "data", DATA, "--backgrounds", args.backgrounds, "--davis-dir", args.davis_dir, *seed)
+    execute(
+        args, task, "data", f"{DATA} {flags}", "--backgrounds", args.backgrounds, "--davis-dir", args.davis_dir, *seed
+    )
 
 
 def prepare(args: Args, task: str) -> dict[str, Path]:
     """Makes a dataset's masks, and trains its latent action models. Returns their folders."""
     execute(args, task, "masks", "make_masks.py", *(["--distill"] if args.distill else ["--student", SEGMENTER]))
     return {name: train(args, task, f"lam-{name}", 1, LATENTS[name]) for name in args.labels if name in LATENTS}
+
+
+def record_play(args: Args) -> None:
+    """Makes the dataset of random play that all tasks share, and its masks."""
+    args = replace(args, data_dir=args.data_dir / "play", runs_dir=args.runs_dir / "play", labels=())
+    render(args, PLAY_TASK, PLAY)
+    prepare(args, PLAY_TASK)
 
 
 def infer_actions(args: Args, task: str, source: str, episodes: int, seed: int, latents: dict[str, Path]) -> str:
@@ -126,6 +141,8 @@ def infer_actions(args: Args, task: str, source: str, episodes: int, seed: int, 
     else:
         flags = ["--num-episodes", episodes, "--seed", seed, "--name", name]
         flags += ["--latents", latents[source]] if source in latents else []
+        flags += ["--code", source] if source in ("pose", "learned") else []
+        flags += ["--labels-from", args.data_dir / "play" / PLAY_TASK] if source == "play" else []
         script = "-m baselines.masked_idm" if source == "IDM-masked" else "label_actions.py"
         execute(args, task, f"labels-{name}", f"{script} --mask-source sam", *flags)
     return name
@@ -208,12 +225,16 @@ def main(args: Args) -> None:
     tasks = list(dict.fromkeys(args.tasks))
     for task in tasks:
         render(args, task)
+    if "play" in args.labels:
+        record_play(args)
     with ThreadPoolExecutor(args.jobs) as pool:
         latents = dict(zip(tasks, pool.map(partial(prepare, args), tasks)))
 
     def measure_seed(seed: int, task: str) -> list[dict[str, Any]]:
         """One after the other, since they share keypoints and labels."""
-        settings = itertools.product(args.labels, args.episodes)
+        settings = [
+            (labels, count) for labels in args.labels for count in ((0,) if labels == "play" else args.episodes)
+        ]
         return [measure(args, task, labels, episodes, seed, latents[task]) for labels, episodes in settings]
 
     with ThreadPoolExecutor(args.jobs) as pool:

@@ -111,7 +111,9 @@ def test_the_laptop_flags_on_a_fake_gpu(script, data_dir, losses):
 @pytest.mark.usefixtures("losses")
 def test_label_actions_on_a_fake_gpu(tmp_path):
     data_dir = planted.write(tmp_path, train=6, test=2)
-    label_actions.main(label_actions.Args("planted", num_episodes=3, data_dir=data_dir, device="meta"))
+    play = planted.write(tmp_path / "play", train=2, test=2) / "planted"
+    args = label_actions.Args("planted", num_episodes=3, data_dir=data_dir, device="meta")
+    label_actions.main(dataclasses.replace(args, code_updates=1, labels_from=(play,)))
     assert (data_dir / "planted/train/00000.actions-inferred.h5").exists()
 
 

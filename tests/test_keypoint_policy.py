@@ -43,7 +43,7 @@ def first(tmp_path_factory):
     """The arguments of a finished run on actions that were inferred from half of the episodes."""
     folder = tmp_path_factory.mktemp("keypoints")
     data_dir = planted.write_reaching(folder / "data")
-    label_actions.main(label_actions.Args("reaching", num_episodes=50, data_dir=data_dir))
+    label_actions.main(label_actions.Args("reaching", num_episodes=50, data_dir=data_dir, code="pose"))
     sizes = {"keypoints_count": 8, "keypoints_pixels": 48, "keypoints_updates": 300, "policy_updates": 400}
     args = keypoint_policy.Args("reaching", data_dir=data_dir, runs_dir=folder / "runs", variant="first", **sizes)
     args = replace(args, log_every=50, checkpoint_minutes=0)
@@ -352,7 +352,8 @@ def test_means_of_the_table_take_only_complete_seeds():
 def test_the_benchmarks_commands_are_understood(command):
     script, *words = shlex.split(command.removeprefix("-m "))
     module = importlib.import_module(script.removesuffix(".py"))
-    assert tyro.cli(module.Args, args=words, default=module.defaults("push", True)).quick
+    args = tyro.cli(module.Args, args=words, default=module.defaults("push", "--quick" in words, "--laptop" in words))
+    assert args.quick or args.laptop
 
 
 def test_benchmark_from_rendering_to_table_and_video(tmp_path, monkeypatch, capsys):
@@ -363,7 +364,7 @@ def test_benchmark_from_rendering_to_table_and_video(tmp_path, monkeypatch, caps
     schedule = "--keypoints-updates 2 --policy-updates 2 --eval-episodes 1 --eval-steps 3"
     monkeypatch.setattr(ten_episodes, "POLICY", f"{ten_episodes.POLICY} {schedule}")
     folders = {"data_dir": tmp_path / "data", "runs_dir": tmp_path / "runs", "record": tmp_path / "record.json"}
-    args = ten_episodes.Args(("push",), episodes=(2,), seeds=(1,), backgrounds="synthetic", **folders)
+    args = ten_episodes.Args(("push",), ("pose",), episodes=(2,), seeds=(1,), backgrounds="synthetic", **folders)
     ten_episodes.execute(args, "push", "data", ten_episodes.DATA, "--backgrounds", "synthetic", "--seed", 1)  # as 0.5.0
     ten_episodes.main(args)
     (row,) = read_json(args.record)["runs"]

@@ -28,7 +28,7 @@ def args(data_dir, tmp_path, monkeypatch):
     shutil.copytree(data_dir, tmp_path / "data")
     monkeypatch.setattr(label_actions, "BLURS", (1 / 8,))
     monkeypatch.setattr(label_actions, "OFFSETS", ((-2,), (1,), (3,)))
-    return label_actions.Args("planted", "four", num_episodes=4, data_dir=tmp_path / "data")
+    return label_actions.Args("planted", "four", num_episodes=4, data_dir=tmp_path / "data", code="pose")
 
 
 def stored(args, split="train"):
@@ -181,7 +181,7 @@ def test_mistakes_get_one_line(args, changes, message):
 def test_latent_actions_of_a_run_are_decoded(args, tmp_path):
     flags = "--env planted --stages lam --variant v --offset 1 --lam-updates 100"
     tiny_runs.run("linear_lam", tmp_path, *flags.split())
-    label_actions.main(replace(args, latents=tmp_path / "runs/linear_lam/planted/v/seed1"))
+    label_actions.main(replace(args, code=None, latents=tmp_path / "runs/linear_lam/planted/v/seed1"))
     assert quality(args)["blur"] is None
     assert quality(args)["test_nmse"] < 0.6
     with pytest.raises(UserError, match="latents_sha256 was"):
@@ -192,7 +192,7 @@ def test_latent_actions_are_read_from_the_runs_render_and_its_labels_are_named(a
     flags = "--env planted --stages lam --variant v --lam-updates 2 --no-distractors"
     tiny_runs.run("laom_labels", tmp_path, *flags.split())
     folder = tmp_path / "runs/laom_labels/planted/v/seed1"
-    label_actions.main(replace(args, name="recorded", latents=folder))
+    label_actions.main(replace(args, name="recorded", code=None, latents=folder))
     assert "saw up to 100 true actions in stage 1" in capsys.readouterr().out
 
     for path in args.data_dir.glob("planted/*/?????.h5"):
@@ -201,8 +201,8 @@ def test_latent_actions_are_read_from_the_runs_render_and_its_labels_are_named(a
         write_arrays(path, arrays | {"clean/observation": frames, "distractor/observation": 255 - frames})
     for path, key in ((args.data_dir / "planted/meta.json", "renders"), (folder / "args.json", "data.renders")):
         write_json(path, read_json(path) | {key: ["clean", "distractor"]})
-    label_actions.main(replace(args, name="clean", latents=folder, distractors=False))
-    label_actions.main(replace(args, latents=folder))
+    label_actions.main(replace(args, name="clean", code=None, latents=folder, distractors=False))
+    label_actions.main(replace(args, code=None, latents=folder))
     np.testing.assert_array_equal(stored(args)[1], stored(replace(args, name="clean"))[1])
 
 

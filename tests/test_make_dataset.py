@@ -190,3 +190,16 @@ def test_another_seed_gives_other_episodes(data_dir, tmp_path):
         assert np.array_equal(open_arrays(path)["state"][0], first_state) == (seed == 0)
     with pytest.raises(UserError, match="seed was 0, is 1"):
         make_dataset.main(arguments(data_dir, DCS, "--seed", 1))
+
+
+def test_random_play_covers_the_workspace_and_follows_from_the_seed():
+    env = make_env("push", renders=(), masks=False, max_steps=200)
+    expert = load_expert("push", "play")
+    first, other, again = (make_dataset.play(env, expert, seed) for seed in (1, 2, 1))
+    np.testing.assert_array_equal(first["action"], again["action"])
+    assert not np.allclose(first["action"][:-1], other["action"][:-1])
+    hand = np.concatenate([first["state"], other["state"]])[:, :3]
+    assert (np.ptp(hand, axis=0) > [0.3, 0.15, 0.1]).all()
+    assert set(first["action"][:-1, 3]) == {-1, 1}
+    with pytest.raises(UserError, match="has no play expert"):
+        load_expert(DCS, "play")

@@ -69,7 +69,7 @@ def test_actions_are_inferred_as_well_after_a_bump_and_a_cloud(tmp_path, monkeyp
     desk.write(tmp_path, episodes(range(6)), episodes([10, 11], change=Change(KINDS, np.random.default_rng(0))))
 
     def error(name, **options):
-        label_actions.main(label_actions.Args("desk", name, data_dir=tmp_path, **options))
+        label_actions.main(label_actions.Args("desk", name, data_dir=tmp_path, code="pose", **options))
         return read_json(tmp_path / f"desk/actions-{name}.quality.json")["test_nmse"]
 
     assert error("aligned") < 0.08 < 0.5 < error("stored", align=False)
