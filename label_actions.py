@@ -301,11 +301,31 @@ def write_coverage(path: Path, table: pd.DataFrame) -> list[str]:
     if table.empty:
         return []
     far = (table.distance > FAR).sum()
-    next_ones = ", ".join(table.label_next.dropna().sort_values().index)
-    return [
-        f"{far:,} of {len(table):,} unlabelled recordings lie over {FAR} times as far from the labelled poses as those "
-        f"of the cross-validation, so expect larger errors there ({path.name}). Label next: {next_ones}"
-    ]
+    lines = [f"Labels would help most for {', '.join(table.label_next.dropna().sort_values().index)} ({path.name})"]
+    if far:
+        prefix = "warning: " if 2 * far > len(table) else ""
+        lines.append(
+            f"{prefix}{far:,} of {len(table):,} recordings lie over {FAR} times as far from the labelled poses as "
+            "those of the cross-validation. Expect larger errors there"
+        )
+    return lines
+
+
+def stretches_of(labelled: np.ndarray, max_samples: int) -> np.ndarray:
+    """About so many of these transitions at most, in evenly spaced stretches."""
+    stretches = np.split(labelled, range(STRETCH, len(labelled), STRETCH))
+    return np.concatenate(stretches[:: max(1, -(-len(labelled) // max_samples))])
+
+
+def held_out_errors(test_set: Dataset, inferred: np.ndarray, labels_used: np.ndarray) -> dict[str, Any]:
+    """The NMSE of a split's inferred actions, and of the mean of the labels (N, A), relative to their variance."""
+    true = test_set.rows["action"][test_set.transitions]
+    variance = labels_used.var(0, dtype=np.float64).mean()
+    return {
+        "test_episodes": len(test_set.labelled_episodes),
+        "test_nmse": nmse(inferred, true, variance),
+        "mean_action_test_nmse": nmse(labels_used.mean(0), true, variance),
+    }
 
 
 def label(
@@ -323,8 +343,8 @@ def label(
     joined = borrowed.Joined(train_set, others)
     known = np.concatenate([labelled, joined.borrowed])
     codes = coder(joined)
-    stretches = np.split(known, range(STRETCH, len(known), STRETCH))
-    sample = np.concatenate(stretches[:: -(-len(known) // MAX_SAMPLES)])
+    sources = [t for t in (labelled, joined.borrowed) if len(t)]
+    sample = np.concatenate([stretches_of(t, MAX_SAMPLES // len(sources)) for t in sources])
     features, penalty, predicted = cross_validate(joined, codes, sample)
     actions = joined.rows["action"]
     switches = labels.switches(joined, actions[known])
@@ -339,19 +359,23 @@ def label(
     inferred = infer(test_set, coder(test_set))
     labels.write(test_set, args.name, inferred, labelled[:0])
 
+    # Errors are those on the dataset's own labels, if it has any. Borrowed ones may exceed its range.
     path = labels.settings_path(train_set, args.name)
-    draw_actions(path.with_suffix(".png"), joined, sample, predicted)
-    notes = aligned.describe([train_set, test_set, *others])
-    code = codes[features.blur]
-    if features.blur is not None:  # latent actions tell no pose
-        notes.append(action_offset.describe(joined, code, known))
     groups, folds = cross_validation_folds(joined, sample)
-    distances = coverage.table(train_set, code, labelled, code[sample], folds)
-    notes += write_coverage(path.with_suffix(".coverage.csv"), distances)
-    true = actions[sample].clip(-1, 1)  # borrowed labels may exceed this dataset's range
-    variance = test_variance = actions[known].clip(-1, 1).var(0, dtype=np.float64).mean()
-    if others and len(test_set.labelled_episodes):  # other datasets' actions may vary far more
-        test_variance = test_set.rows["action"][test_set.labelled_transitions].var(0, dtype=np.float64).mean()
+    is_reported = np.isin(sample, sources[0])
+    reported, predicted = sample[is_reported], predicted[is_reported]
+    true, used = actions[reported].clip(-1, 1), actions[sources[0]].clip(-1, 1)
+    variance = used.var(0, dtype=np.float64).mean()
+    draw_actions(path.with_suffix(".png"), joined, reported, predicted)
+    notes = aligned.describe([train_set, test_set, *others])
+    if features.blur is not None:  # latent actions tell no pose
+        code = codes[features.blur]
+        for t in sources:
+            notes.append(action_offset.describe(joined, code, t) + ("" if t is labelled else " (borrowed labels)"))
+        distances = coverage.table(train_set, code, labelled, code[sample], folds)
+        notes += write_coverage(path.with_suffix(".coverage.csv"), distances)
+    if not len(labelled):
+        notes.append("The cross-validated errors are those on the borrowed labels. On this dataset, expect larger ones")
     return {
         "labels": len(labelled),
         "episodes": len(np.unique(train_set.episode_of(labelled))),
@@ -360,9 +384,8 @@ def label(
         "offsets": features.offsets,
         "penalty": penalty,
         "cross_validation_nmse": nmse(predicted, true, variance),
-        "cross_validation_nmse_ci95": nmse_interval(predicted - true, groups, variance),
-        "test_nmse": nmse(inferred, test_set.rows["action"][test_set.transitions], test_variance),
-        "test_episodes": len(test_set.labelled_episodes),
+        "cross_validation_nmse_ci95": nmse_interval(predicted - true, groups[is_reported], variance),
+        **held_out_errors(test_set, inferred, used),
         "columns": column_errors(joined, predicted, true),
         "notes": notes,
     }
@@ -376,10 +399,8 @@ def report(path: Path) -> None:
     is_useless = (errors["mean action"] > 0) & (errors["inferred"] > USELESS * errors["mean action"])
     if is_useless.any():
         notes.append(f"warning: the inferred {', '.join(errors.index[is_useless])} are no better than the mean action")
-    if (quality["test_nmse"] or 0) > USELESS**2:
+    if (baseline := quality.get("mean_action_test_nmse")) and quality["test_nmse"] > USELESS**2 * baseline:
         notes.append("warning: on the test split, the inferred actions are no better than the mean action")
-    if quality.get("borrowed_labels"):
-        notes.append("Cross-validation includes borrowed labels, which the learned code has seen: expect larger errors")
     for name, value in quality.items():
         if name.endswith("nmse"):
             quality[name] = "not measured" if value is None else f"{value:.3f}"
@@ -400,7 +421,8 @@ def chosen_code(args: Args, train_set: Dataset) -> str | None:
     if args.code_updates < 1:
         raise UserError(f"--code-updates {args.code_updates}: must be at least 1")
     recorded = labels.recorded_settings(train_set, args.name)
-    return args.code or (recorded.get("code", "pose") if recorded else "learned")
+    is_begun = recorded and labels.is_begun(train_set, args.name)
+    return args.code or (recorded.get("code", "pose") if is_begun else "learned")
 
 
 def main(args: Args) -> None:
@@ -446,11 +468,14 @@ def main(args: Args) -> None:
 
     if not all(file.exists() for file in files):
         path.unlink(missing_ok=True)
-        print(f"{train_set.folder.parent}: inferring actions from {len(labelled) + lent:,} labels", flush=True)
+        means = f"the {code} code" if code else "latent actions"
+        print(
+            f"{train_set.folder.parent}: inferring actions from {len(labelled) + lent:,} labels by {means}", flush=True
+        )
         if args.align:
             train_set, test_set = aligned.align(train_set, test_set)
         if isinstance(train_set, aligned.Aligned):
-            others = [aligned.Aligned(other, train_set.scene) for other in others]
+            others = [borrowed.align(other, train_set.scene) for other in others]
         joined = borrowed.Joined(train_set, others)
         if code == "learned":
             coder = learned_coder(args, joined, device)

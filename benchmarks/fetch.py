@@ -182,9 +182,10 @@ def main(args: Args) -> None:
         raise UserError(f"--cameras {unknown[0]}: take some of {', '.join(CAMERAS)}")
     if min(*args.seeds, args.episodes) < 1 or args.demonstrations < 2 * LABELLED:
         raise UserError(f"--seeds and --episodes must be at least 1, and --demonstrations {2 * LABELLED}")
-    keep_settings(args.folder / "settings.json", {"demonstrations": args.demonstrations}, "Take another --folder.")
-    provenance = origin("torch", "gymnasium-robotics", "mujoco", "av")
+    settings = {name: getattr(args, name) for name in ("demonstrations", "student")}
+    keep_settings(args.folder / "settings.json", settings, "Take another --folder.")
     with contextlib.closing(Simulator(args.task)) as simulator:
+        provenance = origin("torch", "gymnasium-robotics", "mujoco", "av")
         solved = (each for each in simulator.episodes(DEMONSTRATIONS, lambda seed: EXPERTS[args.task]) if each.success)
         make_dataset(args, args.name, itertools.islice(solved, args.demonstrations), args.student)
         if any(source.startswith("play") for source in args.labels):

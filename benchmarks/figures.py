@@ -1,4 +1,4 @@
-"""Draws the README's comparison of all methods from its record in benchmarks/results.
+"""Draws the comparisons of methods and of label budgets from their records in benchmarks/results.
 
 python -m benchmarks.figures
 """
@@ -34,11 +34,19 @@ PANELS = [  # task, column, title, format of a mean
     ("door-open", "success", "success (%)", ".0f"),
 ]
 
+LINES = {  # by script: the name and color in the figure of label budgets
+    "masklam.py": ("MaskLAM", "tab:red"),
+    "baselines.idm": ("supervised IDM, masked", "tab:blue"),
+    "laom_labels.py": ("LAOM-Labels", "tab:orange"),
+    "lapo.py": ("LAPO", "0.25"),
+    "baselines.bc": ("behavior cloning", "0.65"),
+}
+
 
 @dataclass
 class Args:
     out: Path = Path("docs")
-    """folder to write methods.png to"""
+    """folder to write methods.png and budgets.png to"""
 
 
 def method_runs() -> pd.DataFrame:
@@ -78,10 +86,34 @@ def draw_methods(path: Path) -> None:
     save(figure, path)
 
 
+def draw_budgets(path: Path) -> None:
+    """Each method's return against the number of labels, with 95% intervals over the episodes."""
+    runs = read_json(RECORDS / "budgets_cpu.json")["runs"]
+    figure, axis = plt.subplots(figsize=(6.4, 3.8), layout="constrained")
+    for number, (script, (name, color)) in enumerate(LINES.items()):
+        results = {
+            int(stage.removeprefix("policy-")): result
+            for run in runs
+            for stage, result in run.items()
+            if script in run["command"] and stage.startswith("policy-")
+        }
+        budgets = sorted(results)
+        places = [budget * 1.03 ** (number - 2) for budget in budgets]  # side by side, so that all intervals show
+        axis.plot(places, [results[budget]["return"] for budget in budgets], "o-", color=color, label=name)
+        axis.vlines(places, *zip(*(results[budget]["return_ci95"] for budget in budgets)), color=color, alpha=0.4)
+    axis.set_xscale("log")
+    axis.set_xticks(budgets, [f"{budget:,}" for budget in budgets])
+    axis.minorticks_off()
+    axis.set(xlabel="action labels", ylabel="return on cheetah-run", ylim=(0, None))
+    axis.spines[["top", "right"]].set_visible(False)
+    figure.legend(loc="outside right center", frameon=False)
+    save(figure, path)
+
+
 def main(args: Args) -> None:
-    path = args.out / "methods.png"
-    draw_methods(path)
-    print(path)
+    for name, draw in {"methods.png": draw_methods, "budgets.png": draw_budgets}.items():
+        draw(args.out / name)
+        print(args.out / name)
 
 
 if __name__ == "__main__":

@@ -222,6 +222,7 @@ def main(args: Args) -> None:
     if args.distill:
         download("the masks need them; connect and run the same command again")
     rows = {key(row): row for row in read_json(args.record)["runs"]} if args.record and args.record.exists() else {}
+    commands = {"data": f"python {DATA}", "play": f"python {DATA} {PLAY} --env {PLAY_TASK}"}
     tasks = list(dict.fromkeys(args.tasks))
     for task in tasks:
         render(args, task)
@@ -241,7 +242,7 @@ def main(args: Args) -> None:
         for new_rows in pool.map(lambda job: measure_seed(*job), itertools.product(dict.fromkeys(args.seeds), tasks)):
             rows |= {key(row): row for row in new_rows}
             if args.record:
-                write_json(args.record, {"data": f"python {DATA}", "runs": sorted(rows.values(), key=key)})
+                write_json(args.record, commands | {"runs": sorted(rows.values(), key=key)})
     runs = pd.DataFrame(rows.values())
     for episodes, group in runs.groupby("episodes"):
         print(f"\nSuccess in percent from {episodes} labelled episodes, with held-out backgrounds:\n\n{table(group)}")

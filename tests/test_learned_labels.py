@@ -58,9 +58,12 @@ def test_stored_actions_keep_their_code():
     with pytest.raises(UserError, match="code was None, is learned"):
         label_actions.main(replace(ARGS, code="learned"))
 
-    learned = replace(ARGS, code=None, name="learned", code_updates=2)
+    for path in Path("data/task").glob("*/*.actions-inferred.h5"):  # their settings alone choose nothing
+        path.unlink()
+    learned = replace(ARGS, code=None, code_updates=2)
     before = inferred(learned)
-    Path("data/task/train/00000.actions-learned.h5").unlink()
+    assert read_json(Path("data/task/actions-inferred.json"))["code"] == "learned"
+    Path("data/task/train/00000.actions-inferred.h5").unlink()
     np.testing.assert_array_equal(inferred(learned), before)
 
 
@@ -107,6 +110,26 @@ def test_borrowed_labels_are_converted_and_help_beside_the_datasets_own():
         label_actions.main(replace(BORROWING, name="both"))
 
 
+def test_good_borrowed_labels_do_not_hide_the_errors_on_the_datasets_own():
+    flying.write(Path("data/task"), train=4, labelled=4)
+    flying.write(PLAY, labelled=24, seed=1)
+    arrays = open_arrays(path := Path("data/task/train/00000.h5"))
+    write_arrays(path, arrays | {"action": -arrays["action"]})
+    label_actions.main(BORROWING)
+    assert read_json(Path("data/task/actions-inferred.quality.json"))["cross_validation_nmse"] > 1
+
+
+def test_each_column_comes_from_the_first_dataset_that_moves_it(capsys):
+    flying.write(Path("data/task"), train=2, length=5)
+    still = [*flying.COLUMNS[:3], Column("grip", "still", low=1, high=1)]
+    flying.write(Path("data/still"), train=2, labelled=2, length=5, columns=still)
+    flying.write(PLAY, train=2, labelled=2, length=5, columns=[Column("dx", low=-3, high=3), *flying.COLUMNS[1:]])
+    own = Dataset(Path("data"), "task", "train")
+    borrowed.open_all([Path("data/still"), PLAY], own)
+    assert action_columns.from_meta(own.meta) == flying.COLUMNS
+    assert "dx is taken to have the same units, although it spans -3 to 3, not -1 to 1" in capsys.readouterr().out
+
+
 def test_borrowed_columns_are_refused_once_the_dataset_has_its_own():
     flying.write(Path("data/task"), train=4)
     flying.write(PLAY, train=4, labelled=4)
@@ -125,9 +148,10 @@ def with_column(**changes):
     ("changes", "message"),
     [
         (with_column(name="x"), "its action columns are x, dy, dz, grip, not dx, dy, dz, grip"),
-        (with_column(low=-57, high=57), "dx has other units: -57 to 57, not -1 to 1"),
+        (with_column(low=-57, high=57), "dx has other units.*: -57 to 57, not -1 to 1"),
         (with_column(low=2, high=4), "dx has other units"),
         (with_column(kind="switch"), "dx is a switch column"),
+        (with_column(kind="still", low=250, high=250), "dx rests at 250"),
         (with_column(merge="sum"), "dx was merged by sum"),
         ({"image_size": 64}, "its frame size is 64"),
         ({"source_shapes": [[480, 640]]}, "its aspect ratio is 1.33"),
@@ -178,9 +202,10 @@ def test_the_report_names_what_to_label_and_what_is_no_better_than_the_mean(caps
     output = capsys.readouterr().out
     (warning,) = (line for line in output.splitlines() if line.startswith("warning: the inferred"))
     assert "dy" in warning and "dx" not in warning
+    assert "warning: 18 of 18 recordings lie over" in output
     table = pd.read_csv("data/task/actions-inferred.coverage.csv", index_col="recording")
     assert len(table) == 18 and table.distance.median() > 2
-    assert f"Label next: {table.label_next.idxmin()}" in output
+    assert f"Labels would help most for {table.label_next.idxmin()}" in output
     quality = read_json(Path("data/task/actions-inferred.quality.json"))
     low, high = quality["cross_validation_nmse_ci95"]
     assert low < quality["cross_validation_nmse"] == pytest.approx((low + high) / 2, rel=1e-4)

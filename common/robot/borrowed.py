@@ -8,6 +8,7 @@ They teach the decoder of label_actions.py, and no policy clones them.
 
 from __future__ import annotations
 
+import math
 import zlib
 from collections.abc import Sequence
 from pathlib import Path
@@ -20,17 +21,27 @@ from common.cli import UserError
 from common.data import Dataset
 from common.robot import action_columns, labels
 from common.robot.action_columns import Column
+from common.robot.aligned import Aligned
+from common.robot.scene import Scene
 from common.robot.sources import source_file
 from common.tasks import get_task
 
 MAX_RANGE_RATIO = 8  # of two datasets' ranges of a column; centimeters and millimeters differ by more
+DOUBTFUL_RANGE_RATIO = 2
+
+
+def columns_by_name(dataset: Dataset) -> dict[str, Column]:
+    return {column.name: column for column in action_columns.from_meta(dataset.meta)}
 
 
 def frame_rate(dataset: Dataset) -> float | None:
-    """Frames per second, if the import knew them."""
+    """Frames per second, if the import knew them. Sources without a clock count a second for each of their frames."""
     path = source_file(dataset.folder / "00000.h5")
     steps = np.diff(np.load(path)["time"]) if path.exists() else np.empty(0)
-    return float(f"{1 / np.median(steps[steps > 0]):.2g}") if (steps > 0).any() else None
+    steps = steps[steps > 0]
+    if not len(steps) or (np.median(steps) == (dataset.meta.get("stride") or 1) and not dataset.meta.get("fps")):
+        return None
+    return round(float(1 / steps.mean()), 1)  # after --fps, the steps may alternate
 
 
 def geometry(dataset: Dataset) -> dict[str, Any]:
@@ -46,63 +57,105 @@ def geometry(dataset: Dataset) -> dict[str, Any]:
     return shared | {"aspect ratio": aspect_ratio, "--fit": fit, "frame rate": frame_rate(dataset)}
 
 
+def span(column: Column) -> str:
+    return f"{column.low:.3g} to {column.high:.3g}"
+
+
+def range_ratio(own: Column, other: Column) -> float:
+    """How many times wider the wider range of two continuous columns is; 1 for other kinds."""
+    if not own.kind == other.kind == "continuous":
+        return 1
+    widths = [own.high - own.low, other.high - other.low]
+    return max(widths) / min(widths)
+
+
 def mismatch(own: Column, other: Column) -> str | None:
     """Why the values of another dataset's column are not in the units of this one; None if they may be."""
-    if "still" in (own.kind, other.kind):
+    if own.kind == "still":
         return None
+    if other.kind == "still":
+        allowed = {"category": own.values, "switch": (own.low, own.high)}.get(own.kind)
+        margin = own.high - own.low
+        fits = other.low in allowed if allowed else own.low - margin <= other.low <= own.high + margin
+        return None if fits else f"rests at {other.low:.3g}, which is not among the values"
     if own.kind != other.kind:
-        return f"is a {other.kind} column, not a {own.kind} one"
+        return f"is a {other.kind} column, not a {own.kind} one as"
     if own.merge != other.merge:
-        return f"was merged by {other.merge}, not by {own.merge}"
+        return f"was merged by {other.merge}, not by {own.merge} as"
     if own.kind == "category":
         unknown = [value for value in other.values if value not in own.values + other.unseen]
-        return f"has the unknown category {unknown[0]}" if unknown else None
-    ratio = (other.high - other.low) / (own.high - own.low)
+        return f"has the category {unknown[0]}, which is not" if unknown else None
     if own.kind == "continuous":
-        fits = 1 / MAX_RANGE_RATIO < ratio < MAX_RANGE_RATIO and other.low < own.high and own.low < other.high
+        fits = range_ratio(own, other) < MAX_RANGE_RATIO and other.low < own.high and own.low < other.high
     else:
-        fits = np.isclose(ratio, 1) and (own.kind == "angle" or np.isclose(own.low, other.low))
-    return (
-        None if fits else f"has other units: {other.low:.3g} to {other.high:.3g}, not {own.low:.3g} to {own.high:.3g}"
-    )
+        is_as_wide = np.isclose(other.high - other.low, own.high - own.low)
+        fits = bool(is_as_wide and (own.kind == "angle" or np.isclose(own.low, other.low)))
+    return None if fits else f"has other units, or another range in --action-kinds: {span(other)}, not {span(own)} as"
 
 
 def require_compatible(own: Dataset, other: Dataset) -> None:
-    """UserError that names the first difference in frame geometry, columns or units."""
+    """UserError that names the first difference in frame geometry, columns or units. Prints what is only doubtful."""
     prefix = f"--labels-from {other.folder.parent}"
     theirs = geometry(other)
     for name, value in geometry(own).items():
-        if None not in (value, theirs.get(name)) and value != theirs[name]:
+        is_close = name == "frame rate" and value and theirs[name] and math.isclose(value, theirs[name], rel_tol=0.1)
+        if None not in (value, theirs.get(name)) and value != theirs[name] and not is_close:
             raise UserError(f"{prefix}: its {name} is {theirs[name]}, and that of {own.folder.parent} is {value}")
-    columns = {column.name: column for column in action_columns.from_meta(other.meta)}
-    names = [column.name for column in action_columns.from_meta(own.meta)]
-    if set(names) != set(columns):
-        raise UserError(f"{prefix}: its action columns are {', '.join(columns)}, not {', '.join(names)}")
-    for column in action_columns.from_meta(own.meta):
-        if reason := mismatch(column, columns[column.name]):
-            raise UserError(f"{prefix}: {column.name} {reason} as in {own.folder.parent}")
+    columns = columns_by_name(other)
+    if columns.keys() != columns_by_name(own).keys():
+        raise UserError(f"{prefix}: its action columns are {', '.join(columns)}, not {', '.join(columns_by_name(own))}")
+    for name, column in columns_by_name(own).items():
+        if reason := mismatch(column, columns[name]):
+            raise UserError(f"{prefix}: {name} {reason} in {own.folder.parent}")
+        if range_ratio(column, columns[name]) > DOUBTFUL_RANGE_RATIO:
+            spans = f"{span(columns[name])}, not {span(column)}"
+            print(f"warning: {prefix}: {name} is taken to have the same units, although it spans {spans}")
+        if column.kind == "still" != columns[name].kind:
+            print(f"{prefix}: {name} is left out, since it is still in {own.folder.parent}")
+
+
+def open_one(folder: Path, own: Dataset, needs_masks: bool) -> Dataset:
+    prefix = f"--labels-from {folder}"
+    if not (folder / "meta.json").exists():
+        raise UserError(f"{prefix}: it has no meta.json; give a dataset's folder, such as data/play")
+    folder = folder if folder.name.strip(".") else folder.resolve()
+    other = Dataset(folder.parent, folder.name, "train", render=own.render, mask_source=own.mask_source)
+    if not len(other.labelled_episodes):
+        raise UserError(f"{prefix}: its train split has no actions")
+    if needs_masks and not other.has_masks:
+        raise UserError(f"{prefix}: it has no {own.mask_source} masks; both datasets need the same --mask-source")
+    return other
 
 
 def open_all(folders: Sequence[Path], own: Dataset, needs_masks: bool = True) -> list[Dataset]:
-    """The train splits of these datasets. If `own` has no actions, it takes on the first one's columns."""
+    """The train splits of these datasets. Without actions, `own` takes each column from the first that moves it."""
     others: list[Dataset] = []
     for folder in folders:
-        prefix = f"--labels-from {folder}"
-        if not (folder / "meta.json").exists():
-            raise UserError(f"{prefix}: it has no meta.json; give a dataset's folder, such as data/play")
+        other = open_one(folder, own, needs_masks)
         if any(folder.samefile(each.folder.parent) for each in (own, *others)):
-            raise UserError(f"{prefix}: its labels are used already")
-        folder = folder if folder.name.strip(".") else folder.resolve()
-        other = Dataset(folder.parent, folder.name, "train", render=own.render, mask_source=own.mask_source)
-        if not len(other.labelled_episodes):
-            raise UserError(f"{prefix}: its train split has no actions")
-        if needs_masks and not other.has_masks:
-            raise UserError(f"{prefix}: it has no {own.mask_source} masks; both datasets need the same --mask-source")
-        if not own.meta["action_dim"]:
-            labels.adopt_columns(own, action_columns.to_meta(action_columns.from_meta(other.meta)))
-        require_compatible(own, other)
+            raise UserError(f"--labels-from {folder}: its labels are used already")
         others.append(other)
+    if others and not own.meta["action_dim"]:
+        columns = columns_by_name(others[0])
+        for other in others:
+            still = {name for name, column in columns.items() if column.kind == "still"}
+            columns |= {name: column for name, column in columns_by_name(other).items() if name in still}
+        labels.adopt_columns(own, action_columns.to_meta([*columns.values()]))
+    for other in others:
+        require_compatible(own, other)
     return others
+
+
+def align(other: Dataset, scene: Scene) -> Aligned:
+    """A split, aligned with the borrowing dataset's scene. UserError if most of it shows another."""
+    moved = Aligned(other, scene)
+    moved.names = [f"{other.folder.parent}: {name}" for name in moved.names]
+    if scene.has_edges and 2 * sum(camera.warp is None for camera in moved.cameras) > len(moved.cameras):
+        raise UserError(
+            f"--labels-from {other.folder.parent}: most of its recordings show another scene or camera position. "
+            "If robot and camera are the same nonetheless, add --no-align"
+        )
+    return moved
 
 
 def checksum(dataset: Dataset) -> int:

@@ -46,7 +46,7 @@ def most_helpful(poses: np.ndarray, distances: np.ndarray) -> list[int]:
 def table(
     dataset: Dataset, code: np.ndarray, labelled: np.ndarray, known: np.ndarray, folds: list[np.ndarray]
 ) -> pd.DataFrame:
-    """A row for each recording without labels: its `distance`, and the rank of the few to `label_next`.
+    """A row for each recording whose labels were not used: its `distance`, and the rank of the few to `label_next`.
 
     code: (T, D), the poses of `dataset`. labelled: its transitions whose actions were used.
     known, folds: the poses (N, D) of the cross-validation, and its folds. Distances are multiples of theirs.

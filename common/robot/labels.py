@@ -109,12 +109,17 @@ def require_current(dataset: Dataset, name: str, split: str) -> None:
         )
 
 
+def is_begun(dataset: Dataset, name: str) -> bool:
+    """Whether any split has a file of these actions."""
+    return any(dataset.folder.parent.glob(f"*/[0-9]*.actions-{name}.h5"))
+
+
 def claim(dataset: Dataset, name: str, settings: dict[str, Any]) -> None:
     """Records how the actions of this name are made. UserError if some were made in another way, or are stale."""
     if not re.fullmatch(r"[\w-]+", name) or name == TRUE:
         raise UserError(f"--name {name}: take letters, digits and hyphens, but not {TRUE}")
     path, pattern = settings_path(dataset, name), f"*/[0-9]*.actions-{name}.h5"
-    if not any(path.parent.glob(pattern)):  # an earlier try made nothing
+    if not is_begun(dataset, name):  # an earlier try made nothing
         path.unlink(missing_ok=True)
     for split in dataset.meta["shards"]:
         require_current(dataset, name, split)
@@ -167,7 +172,7 @@ def choose_labelled(args: Any, train_set: Dataset, borrowed: int = 0) -> np.ndar
     borrowed: the number of labels from other datasets. With these, none are needed of this one.
     """
     if "action" not in train_set.rows:
-        raise UserError(f"{train_set.folder} has no actions to learn from; name a dataset that has with --labels-from")
+        raise UserError(f"{train_set.folder} has no actions to learn from; label_actions.py --labels-from borrows some")
     if args.num_labels is not None and args.num_episodes is not None:
         raise UserError("give --num-labels or --num-episodes, not both")
     count = len(train_set.labelled_transitions) if args.num_labels is None else args.num_labels

@@ -106,7 +106,7 @@ class LearnedCode:
         return model
 
     def fit_embedding(self, dataset: Dataset, t: np.ndarray, updates: int) -> ActionEmbedding:
-        t = t[:: -(-len(t) // MAX_SAMPLES)]
+        t = t[:: -(-len(t) * len(OFFSETS) // MAX_SAMPLES)]
         frames, rows = np.unique(dataset.around(t, OFFSETS).ravel(), return_inverse=True)
         windows = torch.from_numpy(rows).view(len(t), -1)
         grids = self.grids(dataset, frames)

@@ -1,5 +1,7 @@
 """Recordings are read as one camera's, and those that cannot be are named."""
 
+import dataclasses
+
 import cv2
 import desk
 import numpy as np
@@ -78,6 +80,19 @@ def test_actions_are_inferred_as_well_after_a_bump_and_a_cloud(tmp_path, monkeyp
     assert "Moved 2 of 8 episodes" in capsys.readouterr().out  # a rerun says it again
     with pytest.raises(UserError, match="align was None, is False"):
         error("aligned", align=False)
+
+
+def test_borrowed_labels_are_aligned_too_and_refused_from_another_desk(tmp_path, monkeypatch):
+    monkeypatch.setattr(label_actions, "BLURS", (1 / 8,))
+    monkeypatch.setattr(label_actions, "OFFSETS", ((1,),))
+    desk.write(tmp_path, episodes(range(3)), episodes([10, 11]))
+    desk.write(tmp_path / "moved", episodes(range(3, 9), change=Change(KINDS, np.random.default_rng(0))), episodes([9]))
+    desk.write(tmp_path / "other", episodes([3, 4], desk=1), episodes([9]))
+    args = label_actions.Args("desk", "moved", num_episodes=0, data_dir=tmp_path, code="pose")
+    label_actions.main(dataclasses.replace(args, labels_from=(tmp_path / "moved/desk",)))
+    assert read_json(tmp_path / "desk/actions-moved.quality.json")["test_nmse"] < 0.2
+    with pytest.raises(UserError, match="other/desk: most of its recordings show another scene"):
+        label_actions.main(dataclasses.replace(args, name="other", labels_from=(tmp_path / "other/desk",)))
 
 
 @pytest.mark.slow
