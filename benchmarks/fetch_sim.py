@@ -8,7 +8,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, cast
 
 import gymnasium
 import numpy as np
@@ -55,7 +55,7 @@ class Simulator:
         except ModuleNotFoundError as error:
             raise UserError("the Fetch benchmark needs: pip install gymnasium-robotics==1.4.2") from error
         gymnasium.register_envs(gymnasium_robotics)
-        self.env: Any = gymnasium.make(ENVS[task]).unwrapped
+        self.env = cast(Any, gymnasium.make(ENVS[task]).unwrapped)
         model = self.env.model
         # The environment draws a crosshair at the commanded position, which would give the action away.
         model.geom_rgba[model.geom_bodyid == model.body("robot0:mocap").id, 3] = 0

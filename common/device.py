@@ -8,7 +8,7 @@ from contextvars import ContextVar
 import torch
 
 from common.cli import UserError
-from common.system import cpu_name
+from common.system import cpu_name, keep_freed_memory
 
 # False while a run is loaded into another program: the networks of saved scripts may call `get_device`.
 OWNS_PROCESS = ContextVar("owns_process", default=True)
@@ -18,6 +18,7 @@ def get_device(name: str) -> torch.device:
     """The device of --device, with the process set up for speed on it."""
     device = choose_device(name)
     if OWNS_PROCESS.get():
+        keep_freed_memory()
         torch.set_float32_matmul_precision("high")
         torch.backends.cudnn.benchmark = True
         torch.backends.cudnn.benchmark_limit = 0  # try all algorithms; the default stops after ten

@@ -15,6 +15,7 @@ from typing import Any
 
 CPU_INFO = Path("/proc/cpuinfo")
 PR_SET_PDEATHSIG = 1
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
 
 
 def cpu_count() -> int:
@@ -37,6 +38,13 @@ def cpu_name() -> str:
             if line.startswith("model name"):
                 return line.partition(": ")[2]
     return platform.machine()
+
+
+def keep_freed_memory() -> None:
+    """Has glibc reuse the memory of large tensors. By default it returns it, and each update faults it in again."""
+    libc = ctypes.CDLL(None)
+    if platform.libc_ver()[0] == "glibc" and libc.mallopt(M_MMAP_THRESHOLD, 2**25):
+        libc.mallopt(M_TRIM_THRESHOLD, 2**28)
 
 
 def end_on_interrupt() -> None:

@@ -109,7 +109,9 @@ def test_the_laptop_flags_on_a_fake_gpu(script, data_dir, losses):
 
 
 @pytest.mark.usefixtures("losses")
-def test_label_actions_on_a_fake_gpu(tmp_path):
+def test_label_actions_on_a_fake_gpu(tmp_path, monkeypatch):
+    monkeypatch.setattr(torch.optim.AdamW, "step", lambda self: None)  # the meta device has no fused one
+    monkeypatch.setattr(label_actions, "OFFSETS", ((1,),))
     data_dir = planted.write(tmp_path, train=6, test=2)
     play = planted.write(tmp_path / "play", train=2, test=2) / "planted"
     args = label_actions.Args("planted", num_episodes=3, data_dir=data_dir, device="meta")

@@ -6,6 +6,7 @@ import resource
 import subprocess
 import sys
 
+import pytest
 from checkout import ROOT
 
 from common import system
@@ -48,3 +49,18 @@ def test_worker_ends_with_its_parent_without_prctl(tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     (tmp_path / "orphan.py").write_text(ORPHAN)
     assert subprocess.run([sys.executable, tmp_path / "orphan.py"], capture_output=True).stdout == b"started\n"
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="tunes glibc's allocator")
+def test_freed_memory_is_reused_without_page_faults():
+    program = """
+import resource
+from common.system import keep_freed_memory
+keep_freed_memory()
+for _ in range(3):
+    before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+    blocks = [b"x" * 2**23 for _ in range(8)]
+    del blocks
+print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
+"""
+    assert int(subprocess.check_output([sys.executable, "-c", program], cwd=ROOT)) < 16
