@@ -69,10 +69,25 @@ def in_view(warp: np.ndarray, size: int) -> np.ndarray:
     return cv2.warpAffine(np.full((size, size), 255, np.uint8), in_pixels(warp, size), (size, size)) > 200
 
 
+def looked_up(frame: np.ndarray, table: np.ndarray) -> np.ndarray:
+    """table: (256, 1, 3), what each level of each channel becomes."""
+    return cv2.LUT(frame, table.round().clip(0, 255).astype(np.uint8))
+
+
 def ungained(frame: np.ndarray, gain: np.ndarray) -> np.ndarray:
-    """The frame with a gain (3,) undone. Clipped values stay: most of them were bright before, too."""
-    restored = np.where((LEVELS >= CLIPPED) & (gain > 1), LEVELS, LEVELS / gain)
-    return cv2.LUT(frame, restored.round().clip(0, 255).astype(np.uint8))
+    """The frame with a gain (3,) undone.
+
+    A clipped value is taken as gray if the pixel's other channels are bright enough for that. Otherwise it stays.
+    """
+    is_clipped = (LEVELS >= CLIPPED) & (gain > 1)
+    known = looked_up(frame, np.where(is_clipped, 0, LEVELS / gain))
+    if not is_clipped.any():
+        return known
+    red, green, blue = cv2.split(known)
+    brightest = cv2.merge([cv2.max(cv2.max(red, green), blue)] * 3)
+    least = CLIPPED / gain
+    guess = looked_up(brightest, np.where(LEVELS >= least - NOISE, np.maximum(LEVELS, least), 255))
+    return cv2.max(known, cv2.min(guess, looked_up(frame, np.where(is_clipped, LEVELS, 0))))
 
 
 def is_near(frame: np.ndarray, other: np.ndarray, levels: int) -> np.ndarray:
@@ -124,12 +139,13 @@ class Scene:
         self.low = np.min([self.color, *mixtures], axis=0).clip(NOISE) - NOISE
         self.high = np.max([self.color, *mixtures], axis=0).clip(0, 255 - NOISE) + NOISE
 
-        self.gray = gray(resized(self.color, min(TRACK_SIZE, len(color))))
+        self.large = resized(self.color, min(TRACK_SIZE, len(color)))
+        self.gray = gray(self.large)
         mask = interior(self.is_still, len(self.gray)).astype(np.uint8)
         self.corners = cv2.goodFeaturesToTrack(self.gray, 100, 0.002, len(mask) / 20, mask=mask)
 
         self.size = min(MATCH_SIZE, len(color))
-        small = resized(self.color, self.size)
+        self.small = small = resized(self.color, self.size)
         self.pixels = np.flatnonzero(interior(self.is_still, self.size))
         self.colors = small.reshape(-1, 3)[self.pixels]
         self.slopes = slopes(small, self.pixels)
@@ -155,10 +171,11 @@ class Scene:
         gain = self.gain(seen)
         seen /= gain
         visible = in_view(warp, self.size).ravel()[self.pixels]
-        has_color = in_all_channels(np.abs(seen.reshape(-1, 3).take(self.pixels, 0) - self.colors) < OTHER_COLOR)
-        match = share(has_color, visible)
+        expected = np.minimum(self.small, 255 / gain)  # what clipping leaves of the scene
+        difference = (seen - expected).reshape(-1, 3).take(self.pixels, 0)
+        match = share(in_all_channels(np.abs(difference) < OTHER_COLOR), visible)
         if self.has_edges:
-            error = np.linalg.norm(slopes(seen, self.pixels) - self.slopes, axis=1) / (self.steepness + 1e-6)
+            error = np.linalg.norm(slopes(seen - expected, self.pixels), axis=1) / (self.steepness + 1e-6)
             match = min(match, share((1 - error**2).clip(0), self.edge_weight * visible))
         return match, gain
 
@@ -166,9 +183,10 @@ class Scene:
         """The warp to which the scene's corners lead from this one."""
         large = resized(frame, len(self.gray))
         for levels, window, threshold in PASSES:
-            seen = gray(warped(large, warp) / self.gain(self.view(frame, warp)))
+            gain = self.gain(self.view(frame, warp))
+            seen, expected = gray(warped(large, warp) / gain), gray(np.minimum(self.large, 255 / gain))
             moved, is_found, _ = cv2.calcOpticalFlowPyrLK(
-                self.gray, seen, self.corners, self.corners.copy(), None, None, (window, window), levels
+                expected, seen, self.corners, self.corners.copy(), None, None, (window, window), levels
             )
             found = np.flatnonzero(is_found)
             if len(found) < 4:
@@ -203,7 +221,12 @@ class Scene:
         # Resampling moves the scene's edges a little, and a gain clips its colors. Neither must look like an object.
         clips = self.color >= (CLIPPED / gain).clip(0, 255).astype(np.uint8)
         is_scene = in_all_channels((aligned >= self.low) & ((aligned <= self.high) | clips))
-        is_scene = self.is_still & (is_scene | ~in_view(warp, size))
+        if warp is not IDENTITY:  # out of view is the scene, but an arm that crosses the border continues there
+            border = warped(warped(self.color, np.linalg.inv(warp)), warp)
+            differs = ~is_near(aligned, border, 2 * OTHER_COLOR)
+            is_arm = cv2.morphologyEx(differs.astype(np.uint8), cv2.MORPH_OPEN, NEIGHBORS, iterations=2)  # not an edge
+            is_scene |= ~in_view(warp, size) & (is_arm == 0)
+        is_scene &= self.is_still
         if self.is_exact:
             is_scene |= is_near(aligned, self.color, ROUNDING)
         else:  # a camera's noise stays, as it does in unchanged frames

@@ -107,3 +107,25 @@ def test_a_plain_scene_still_gets_its_light_back():
     tracker = Tracker(Scene(color, ON_DESK))
     np.testing.assert_array_equal(tracker(color // 4 * 3), color)
     assert tracker.match == 1
+
+
+def test_a_bright_scene_is_found_although_much_of_it_clips_and_gray_objects_stay_gray():
+    color = desk.surface()
+    color[:, 24:] = np.where(color[:, 24:, :1] > 100, 255, 225)
+    frame = color.copy()
+    frame[30:38, 6:14] = 205
+    seen = (np.roll(frame, (2, 3), (0, 1)) * (1.35, 1.3, 0.8)).round().clip(0, 255).astype(np.uint8)
+    tracker = Tracker(Scene(color, np.ones_like(ON_DESK)))
+    aligned = tracker(seen)
+    assert tracker.match > 0.7
+    assert np.abs(aligned[32:36, 8:12].astype(int) - 205).max() <= 3
+
+
+def test_an_arm_that_crosses_the_border_continues_where_the_camera_no_longer_looks():
+    color = desk.surface()
+    frame = color.copy()
+    frame[:20, 24:36] = (0, 0, 255)
+    seen = np.pad(frame, ((0, 3), (0, 0), (0, 0)), "edge")[3:]
+    aligned = Tracker(Scene(color, np.ones_like(ON_DESK)))(seen)
+    assert np.abs(aligned.astype(int) - frame)[:3].mean() < 8
+    assert (aligned[0, 26:34, 2] > 240).all()
