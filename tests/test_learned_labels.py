@@ -14,7 +14,7 @@ import keypoint_policy
 import label_actions
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
-from common.robot import action_columns, borrowed, coverage, labels
+from common.robot import action_columns, borrowed, coverage, labels, learned_code
 from common.robot.action_columns import Column
 from trained.control import Controller
 
@@ -88,7 +88,10 @@ def test_a_policy_from_videos_without_any_action_and_play(capsys):
 
 
 @pytest.mark.slow
-def test_fingers_are_learned_from_play():
+def test_fingers_are_learned_from_play_where_the_parts_miss_them(monkeypatch):
+    fit_parts = learned_code.LearnedCode.fit_parts
+    monkeypatch.setattr(learned_code.LearnedCode, "fit_parts", lambda code, dataset, _: fit_parts(code, dataset, 1))
+    monkeypatch.setattr(label_actions, "CODE_DIM", 4)
     true = flying.write(Path("data/task"))
     flying.write(PLAY, train=40, labelled=40, seed=1)
     actions = inferred(replace(BORROWING, code="learned", code_updates=600))
