@@ -15,7 +15,7 @@ from typing import Any
 
 CPU_INFO = Path("/proc/cpuinfo")
 PR_SET_PDEATHSIG = 1
-M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
+M_TRIM_THRESHOLD, M_MMAP_MAX = -1, -4
 
 
 def cpu_count() -> int:
@@ -43,7 +43,7 @@ def cpu_name() -> str:
 def keep_freed_memory() -> None:
     """Has glibc reuse the memory of large tensors. By default it returns it, and each update faults it in again."""
     libc = ctypes.CDLL(None)
-    if platform.libc_ver()[0] == "glibc" and libc.mallopt(M_MMAP_THRESHOLD, 2**25):
+    if platform.libc_ver()[0] == "glibc" and libc.mallopt(M_MMAP_MAX, 0):
         libc.mallopt(M_TRIM_THRESHOLD, 2**28)
 
 

@@ -56,6 +56,7 @@ MOVED = {
     "common.data:MOST_FILES": "compat.retired",
     "common.run:code_of": "common.run.saved_script",
     "common.sources:frame_sources": "importers.dataset.sources",
+    "common.system:M_MMAP_THRESHOLD": "compat.retired",
     "common.system:MACOS_OPEN_MAX": "compat.retired",
     "common.system:raise_open_file_limit": "compat.retired",
     "import_data:PERCENTILES": "importers.actions.action_kinds",

@@ -18,6 +18,7 @@ from importers.readers.lerobot import named_actions
 from importers.recordings import Recording
 from make_masks import Args, find_prompts
 
+M_MMAP_THRESHOLD = -3
 MACOS_OPEN_MAX = 10_240
 MOST_FILES = resource.getrlimit(resource.RLIMIT_NOFILE)[0]  # that may be open; mapped files do not count
 

@@ -116,7 +116,7 @@ def test_inferred_actions(release):
     actions, labelled = labels.read(train_set, "inferred")
     assert len(labelled) == 12 and np.isfinite(actions[train_set.transitions]).all()
     np.testing.assert_array_equal(actions[labelled], train_set.rows["action"][labelled])
-    run_main(label_actions, old_versions.RELEASE_ACTIONS)
+    run_main(label_actions, old_versions.action_flags(release))
     np.testing.assert_array_equal(labels.read(train_set, "inferred")[0], actions)
 
 

@@ -59,7 +59,7 @@ from common.system import keep_freed_memory
 keep_freed_memory()
 for _ in range(3):
     before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
-    blocks = [b"x" * 2**23 for _ in range(8)]
+    blocks = [b"x" * size for size in (2**23, 2**26)]  # by default, glibc maps 64 MB afresh each time
     del blocks
 print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
 """

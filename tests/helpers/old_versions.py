@@ -21,7 +21,7 @@ from checkout import ROOT, require_git
 from PIL import Image
 
 SIZE = 16
-RELEASES = ("b38537d", "a532457", "42e2794", "98e156b", "6f4c371", "cf8e721")
+RELEASES = ("b38537d", "a532457", "42e2794", "98e156b", "6f4c371", "cf8e721", "346e592")
 DATASET = f"--quick --image-size {SIZE} --episode-length 6 --train-transitions 18 --test-transitions 12 --workers 1"
 TINY = (
     "--quick --device cpu --no-compile --lam-updates 3 --policy-updates 2 --decoder-updates 2 --batch-size 4 "
@@ -71,6 +71,11 @@ def write(commit: str, folder: Path, *methods: str) -> Path:
 
 def has_script(checkout: Path, script: str) -> bool:
     return (checkout / f"{script.replace('.', '/')}.py").exists()
+
+
+def action_flags(checkout: Path) -> str:
+    """For the release's label_actions.py, with its default code."""
+    return RELEASE_ACTIONS + " --code-updates 2" * ("code_updates" in (checkout / "label_actions.py").read_text())
 
 
 def run_main(module: ModuleType, flags: str) -> None:
@@ -192,7 +197,7 @@ def write_release() -> None:
     save_masks("mine")
     run_main(importlib.import_module("make_masks"), RELEASE_MASKS)
     if has_script(Path(), "label_actions"):
-        run_main(importlib.import_module("label_actions"), RELEASE_ACTIONS)
+        run_main(importlib.import_module("label_actions"), action_flags(Path()))
     run_class = importlib.import_module("common.run").Run
     save_checkpoint = run_class.save
 
