@@ -272,6 +272,7 @@ def test_recordings_are_aligned_and_their_pauses_are_left_out(tmp_path, capsys):
     assert Controller(folder_of(replace(args, variant="all")))(episodes[0]["video/observation"][0]).shape == (2,)
 
 
+@pytest.mark.slow
 def test_a_resumed_run_without_true_actions_ends_with_the_same_bits(first, tmp_path, monkeypatch):
     whole = replace(first, runs_dir=tmp_path / "whole", keypoints_updates=20, policy_updates=20, log_every=10)
     keypoint_policy.main(whole)
@@ -356,6 +357,7 @@ def test_the_benchmarks_commands_are_understood(command):
     assert args.quick or args.laptop
 
 
+@pytest.mark.slow
 def test_benchmark_from_rendering_to_table_and_video(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(ROOT)
     shortcuts.run_scripts_here(monkeypatch, ten_episodes)

@@ -261,6 +261,7 @@ def learns_the_agent(seed):
     return False
 
 
+@pytest.mark.slow
 def test_slots_learn_to_separate_a_planted_agent():
     """The agent may switch slots between frames, as in the paper. Training is chaotic, so it gets three attempts."""
     assert any(learns_the_agent(seed) for seed in (4, 3, 2))

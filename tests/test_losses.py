@@ -75,6 +75,7 @@ def test_masklam_learns_more_than_lapo(tmp_path):
     assert masklam["background_share"] < lapo["background_share"] - 0.1
 
 
+@pytest.mark.slow
 def test_a_plain_agent_needs_its_mask_predicted(tmp_path):
     """In one colour the masked error is small wherever the agent goes, so that z need not tell. Shown with k = 1."""
     planted.write(tmp_path, train=80, test=20, size=16, plain=True)

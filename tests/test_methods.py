@@ -93,7 +93,9 @@ def test_the_loss_of_each_stage_falls(script, whole_run):
         assert losses[-1] < losses[0], stage
 
 
-@pytest.mark.parametrize("script", SCRIPTS)
+@pytest.mark.parametrize(
+    "script", [script if script == "masklam" else pytest.param(script, marks=pytest.mark.slow) for script in SCRIPTS]
+)
 def test_a_killed_run_ends_with_the_same_bits(script, simulated, whole_run):
     """lapo.py is killed in every stage, the others in those that are their own."""
     checkpoints = {"lapo": ["lam.pt", "policy.pt", "decoder-100.pt"], "lapo_slots": ["slots.pt", "lam.pt"]}

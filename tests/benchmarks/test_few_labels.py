@@ -29,6 +29,7 @@ def test_table_averages_seeds():
     assert "30 (10, 50)" in few_labels.table(rows)
 
 
+@pytest.mark.slow
 def test_from_rendering_to_table_and_video(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(ROOT)
     shortcuts.run_scripts_here(monkeypatch, few_labels)

@@ -150,6 +150,7 @@ class Hub(http.server.BaseHTTPRequestHandler):
             self.wfile.write(content[len(content) // 2 :])
 
 
+@pytest.mark.slow
 def test_killed_in_a_download(generated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The next try gives the same bytes as without, and after it no network is needed."""
     monkeypatch.setattr(import_data, "SHARD_BYTES", 1.5e6)  # two shards of each file

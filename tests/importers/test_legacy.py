@@ -142,6 +142,7 @@ def test_run_keeps_its_numbers_and_latent_actions(old, new, commit, script):
     check_run(old, new, commit, script)
 
 
+@pytest.mark.slow
 def test_one_dataset_and_one_run(tmp_path):
     commit = "9e298c7"
     source = old_versions.write(commit, tmp_path / "old" / commit, "masklam")

@@ -140,6 +140,7 @@ def masks_of(data_dir: Path, env: str, split: str, source: str) -> np.ndarray:
     return np.unpackbits(packed.numpy(), axis=1).reshape(-1, SIZE, SIZE)
 
 
+@pytest.mark.slow
 def test_a_killed_run_goes_on_to_the_same_bytes(checkpoint, tmp_path, capsys):
     one, other = tmp_path / "one", tmp_path / "other"
     write_set(one / "cheetah-run", FILES, ["clean", "distractor"])
