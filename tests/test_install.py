@@ -20,6 +20,7 @@ from common.cli import UserError, read_json, write_json
 
 ROOT = Path(__file__).parents[1]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+OFFLINE = ("--no-deps", "--no-index", "--no-build-isolation", "--disable-pip-version-check")
 
 
 def python(*words: str | Path) -> None:
@@ -31,17 +32,28 @@ def tracked_files() -> list[str]:
     return subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).splitlines()
 
 
+def copy_source(source: Path) -> Path:
+    """A copy of the tracked files, since setuptools would reuse an old build/."""
+    for name in tracked_files():
+        (source / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / name, source / name)
+    return source
+
+
+def commit_all(folder: Path) -> str:
+    """Makes the folder a repository with one commit, and returns its short hash."""
+    git = ["git", "-C", folder, "-c", "user.name=test", "-c", "user.email=test", "-c", "commit.gpgsign=false"]
+    for words in (["init"], ["add", "--force", "."], ["commit", "--allow-empty", "-m", "first"]):
+        subprocess.run([*git, *words], check=True)
+    return subprocess.check_output([*git, "rev-parse", "--short=7", "HEAD"], text=True).strip()
+
+
 @pytest.fixture(scope="module")
 def site(tmp_path_factory) -> Path:
     """A folder into which the wheel was installed. Its dependencies are those of this environment."""
     folder = tmp_path_factory.mktemp("wheel")
-    source = folder / "source"  # a copy, since setuptools would reuse an old build/
-    for name in tracked_files():
-        (source / name).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(ROOT / name, source / name)
-    offline = ["--no-deps", "--no-index", "--disable-pip-version-check"]
-    python("-m", "pip", "wheel", *offline, "--no-build-isolation", "--wheel-dir", folder, source)
-    python("-m", "pip", "install", *offline, "--no-compile", "--target", folder / "site", *folder.glob("*.whl"))
+    python("-m", "pip", "wheel", *OFFLINE, "--wheel-dir", folder, copy_source(folder / "source"))
+    python("-m", "pip", "install", *OFFLINE, "--no-compile", "--target", folder / "site", *folder.glob("*.whl"))
     return folder / "site"
 
 
@@ -53,7 +65,12 @@ def test_wheel_is_complete(site):
 
 
 @pytest.mark.slow
-def test_training_from_the_wheel(site, tmp_path, monkeypatch):
+@pytest.mark.parametrize("origin", ["wheel", "git"])
+def test_training_from_the_package(origin, site, tmp_path, monkeypatch):
+    version = f"masklam {PROJECT['version']}"
+    if origin == "git":
+        site, version = tmp_path / "site", commit_all(copy_source(tmp_path / "source"))
+        python("-m", "pip", "install", *OFFLINE, "--target", site, f"masklam @ git+file://localhost{tmp_path}/source")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PYTHONPATH", str(site))
     shutil.copy(site / "masklam.py", "mine.py")
@@ -65,7 +82,7 @@ def test_training_from_the_wheel(site, tmp_path, monkeypatch):
     python(*f"-m masklam {TINY} {updates} --num-labels 10 --batch-size 4 --variant tiny --no-compile".split())
     result = read_json(Path("runs/masklam/cheetah-run/tiny/seed1/result.json"))
     assert len(result["policy-10"]["returns"]) == 1
-    assert result["stages"]["lam"]["commit"] == f"masklam {PROJECT['version']}"
+    assert result["stages"]["lam"]["commit"] == version
 
 
 @pytest.mark.slow
@@ -85,13 +102,10 @@ def test_the_wheel_continues_a_run_of_the_first_release(site, data_dir, tmp_path
 
 @pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")
 def test_installed_scripts_do_not_take_the_users_commit(tmp_path, monkeypatch):
-    git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test", "-c", "commit.gpgsign=false"]
-    subprocess.run([*git, "init"], check=True)
-    subprocess.run([*git, "commit", "--allow-empty", "-m", "first"], check=True)
+    own = commit_all(tmp_path)
     write_json(tmp_path / "site/masklam-1.dist-info/direct_url.json", {"vcs_info": {"commit_id": "a" * 40}})
     monkeypatch.setattr(installation, "ROOT", tmp_path / "site")
     assert installation.code_version(tmp_path / "site/masklam.py") == "a" * 7
-    own = subprocess.check_output([*git, "rev-parse", "--short", "HEAD"], text=True).strip()
     assert installation.code_version(tmp_path / "mine.py") == own
 
 
