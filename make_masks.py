@@ -18,7 +18,7 @@ Your own masks, for --mask-source mine:
     python make_masks.py --env cheetah-run --name mine --import DIR
 
 DIR/train/distractor/00000.npy, or a folder 00000 of images, holds the masks of the first episode. The same for test,
-and for clean; for recorded videos the folders are DIR/train/video and DIR/test/video. docs/videos.md lists the formats.
+and for clean; for recorded videos the folders are DIR/train/video and DIR/test/video. docs/formats.md has the formats.
 """
 
 from __future__ import annotations
