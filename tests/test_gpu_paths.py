@@ -34,7 +34,7 @@ LAPTOP = {
     "masklam": (3, f"{tiny_runs.DECODE_FIRST} --cpu-bfloat16"),
     "baselines.idm": (2, f"{tiny_runs.CLIPS} --input-mask"),
 }
-FAST = ("masklam", "keypoint_policy")
+FAST = ("masklam",)
 EACH_SCRIPT = [pytest.param(name, marks=() if name in FAST else pytest.mark.slow) for name in SCRIPTS]
 
 

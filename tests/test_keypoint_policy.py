@@ -333,6 +333,7 @@ def test_evaluation_seed_0_plays_the_released_episodes():
     assert len({episode_seed(episode, seed) for episode in range(50) for seed in range(4)}) == 200
 
 
+@pytest.mark.slow
 def test_the_shipped_policy_pushes(tmp_path, capsys):
     assert sum(path.stat().st_size for path in (ROOT / "pretrained").iterdir()) < 3e6
     demo.main(demo.Args(video=tmp_path / "demo.mp4", episodes=4))

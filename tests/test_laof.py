@@ -82,6 +82,7 @@ def test_tiled_convolution_equals_the_plain_one(channels):
     torch.testing.assert_close(laof.convolve_tiled(conv, 8, z, *image), expected)
 
 
+@pytest.mark.slow
 def test_cached_flow_gives_the_same_losses(tmp_path, monkeypatch):
     """A difference of frames stands in for the flow, since that of a random RAFT hardly depends on them."""
     pairs = []

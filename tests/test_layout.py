@@ -180,6 +180,7 @@ def test_an_old_path_in_a_new_process(tmp_path):
     assert "simplify_meshes" in names and Path(names["__file__"]) == FILES["common.sim.meshes"]
 
 
+@pytest.mark.slow
 def test_old_names_as_the_first_import(tmp_path):
     """Each package that has lost a module must load the aliases itself."""
     for old in {old.partition(".")[0]: old for old in OLD_MODULES}.values():
@@ -193,6 +194,7 @@ def test_a_program_may_have_a_compat_of_its_own(tmp_path):
     assert python("-c", "import common.cli", cwd=tmp_path).returncode == 0
 
 
+@pytest.mark.slow
 def test_imports_change_nothing_in_the_process(tmp_path):
     program = f"""
 import importlib, os, resource, signal, sys
@@ -313,6 +315,7 @@ def test_the_precision_that_a_run_names(script, precision, monkeypatch):
     assert device.describe(torch.device("cpu"), uses_autocast(ROOT / script)).endswith(f"), {precision}")
 
 
+@pytest.mark.slow
 def test_a_run_on_a_render_whose_masks_were_added_later(tmp_path, monkeypatch, no_figures, capsys):
     monkeypatch.chdir(tmp_path)
     run_main(make_dataset, RELEASE_DATASET)

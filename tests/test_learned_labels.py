@@ -43,6 +43,7 @@ def motion_nmse(actions, true):
     return np.nanmean(np.square(actions - true)[:, :3]) / np.nanvar(true[:, :3], 0).mean()
 
 
+@pytest.mark.slow
 def test_the_learned_code_holds_far_from_the_labelled_poses():
     true = flying.write(Path("data/task"), labelled=6)
     learned = inferred(replace(ARGS, code=None, name="learned", code_updates=200))

@@ -64,7 +64,7 @@ def whole_run(simulated):
 
 
 @pytest.mark.parametrize("script", SCRIPTS)
-@pytest.mark.parametrize("env", ["cheetah-run", "push"])
+@pytest.mark.parametrize("env", ["cheetah-run", pytest.param("push", marks=pytest.mark.slow)])
 def test_whole_run(script, env, whole_run):
     run_dir = whole_run(script, env)
     result = json.loads((run_dir / "result.json").read_text())
@@ -120,6 +120,7 @@ def test_a_killed_run_ends_with_the_same_bits(script, simulated, whole_run):
     assert (killed / "result.json").read_bytes() == before
 
 
+@pytest.mark.slow
 def test_a_video_of_a_finished_run(simulated, whole_run):
     run_dir = whole_run("lapo", "push")
     before = (run_dir / "result.json").read_bytes()

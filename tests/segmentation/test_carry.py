@@ -169,6 +169,7 @@ def test_clicks_decide_what_a_box_means(predictor, arm):
         assert np.unpackbits(mask).reshape(SIZE, SIZE)[34, 24] != is_arm
 
 
+@pytest.mark.slow
 def test_a_further_prompt_holds_in_its_frame_and_teaches_the_student(predictor, arm):
     carrier = carrier_of(arm, f"{BOX} --frame train:1:1 --click 51 11")  # no arm at all, so that it shows
     train = Dataset(arm, "arm", "train")

@@ -90,6 +90,7 @@ def package_logits(package: nn.Module, frames: np.ndarray, folder: Path) -> torc
 
 
 @pytest.mark.filterwarnings("ignore")  # the package says in every frame that it was built without CUDA
+@pytest.mark.slow
 def test_episodes_side_by_side_get_the_masks_of_the_package(package, checkpoint, tmp_path):
     """Of lengths below and above the 16 frames that the tracker remembers."""
     episodes = [scene(length, seed)[0] for seed, length in enumerate((17, 6, 22))]

@@ -54,6 +54,7 @@ def unlabelled_episode(tmp_path):
     return table[recordings.COLUMNS].to_numpy(), true
 
 
+@pytest.mark.slow
 def test_from_mp4_and_csv_files_to_actions_in_their_units(tmp_path):
     sizes = "--episode-length 12 --train-transitions 48 --test-transitions 12"
     schedule = "--keypoints-updates 2 --keypoints-pixels 128 --policy-updates 2"
@@ -148,6 +149,7 @@ def test_the_policy_is_handed_as_many_frames_as_its_history(folder, history, mon
     assert len(TrainedRun(folder).latent_actions(frames)) == 4
 
 
+@pytest.mark.slow
 def test_loading_touches_no_global_setting(folder):
     script = folder / "lapo.py"
     script.write_text(script.read_text() + "get_device('cuda:1')\n")  # as the networks of LAPO-Slots do

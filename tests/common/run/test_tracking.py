@@ -59,6 +59,7 @@ def test_results_and_figures_arrive(finished, data_dir, tmp_path):
 
 
 @pytest.mark.usefixtures("real_figures")
+@pytest.mark.slow
 def test_a_keypoint_policy_sends_both_stages_and_its_keypoints(finished, tmp_path):
     data_dir = planted.write_reaching(tmp_path / "data")
     sizes = {"keypoints_count": 4, "keypoints_pixels": 16, "keypoints_updates": 3, "policy_updates": 2}
