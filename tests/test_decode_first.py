@@ -138,6 +138,7 @@ def test_a_killed_run_ends_with_the_same_bits(data_dir, tmp_path):
     assert weights(whole, "lam")["idm.0.layers.0.num_batches_tracked"] == 4, "the probes leave batch norm alone"
 
 
+@pytest.mark.slow
 def test_rollouts_hand_the_policy_its_history(tmp_path, monkeypatch):
     sizes = {"train_transitions": 20, "test_transitions": 10, "episode_length": 10, "image_size": 16, "num_videos": 1}
     args = vars(make_dataset.defaults("cheetah-run", False, laptop=True)) | sizes

@@ -232,6 +232,7 @@ def test_the_policy_does_not_clone_detours(cloned):
     assert cloned.t[cloned.t >= 1067].tolist() == [1067, 1068, 1069, 1070]
 
 
+@pytest.mark.slow
 def test_recordings_are_aligned_and_their_pauses_are_left_out(tmp_path, capsys):
     rng = np.random.default_rng(0)
     line = np.linspace(-0.9, 0.9, 12)[:, None]
@@ -296,6 +297,7 @@ def test_a_resumed_run_without_true_actions_ends_with_the_same_bits(first, tmp_p
     assert same_weights(args, whole, "policy")
 
 
+@pytest.mark.slow
 def test_labelled_only_sees_no_inferred_action(first):
     dataset = Dataset(first.data_dir, first.env, "train")
     labels.claim(dataset, "zeros", {})

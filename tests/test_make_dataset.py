@@ -43,17 +43,23 @@ def contents(folder: Path) -> dict[str, bytes]:
 
 @pytest.fixture(scope="module")
 def data_dir(tmp_path_factory) -> Path:
-    """The folder of a set of each suite. The first was begun by one worker, killed, and finished by two."""
+    """The folder of a dataset of each suite."""
     folder = tmp_path_factory.mktemp("data")
-    command = [sys.executable, "make_dataset.py", "--env", DCS, *TINY, "--data-dir", folder, "--workers", "1"]
-    with subprocess.Popen(command, cwd=ROOT) as process:
-        while process.poll() is None and not contents(folder):
-            time.sleep(0.01)
-        process.kill()
-    assert 0 < len(contents(folder)) < 7
-    make_dataset.main(arguments(folder, DCS, "--workers", 2))
+    make_dataset.main(arguments(folder, DCS, "--workers", 1))
     make_dataset.main(arguments(folder, DMW, "--workers", 1, "--train-transitions", 120))
     return folder
+
+
+@pytest.mark.slow
+def test_two_workers_finish_a_killed_dataset_with_the_same_bytes(data_dir, tmp_path):
+    command = [sys.executable, "make_dataset.py", "--env", DCS, *TINY, "--data-dir", tmp_path, "--workers", "1"]
+    with subprocess.Popen(command, cwd=ROOT) as process:
+        while process.poll() is None and not contents(tmp_path):
+            time.sleep(0.01)
+        process.kill()
+    assert 0 < len(contents(tmp_path)) < 7
+    make_dataset.main(arguments(tmp_path, DCS, "--workers", 2))
+    assert contents(tmp_path / DCS) == contents(data_dir / DCS)
 
 
 @pytest.mark.parametrize("env", [DCS, DMW])

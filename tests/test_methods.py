@@ -130,6 +130,7 @@ def test_a_video_of_a_finished_run(simulated, whole_run):
 
 
 @pytest.mark.usefixtures("real_processes")
+@pytest.mark.slow
 def test_a_baseline_rolls_out_with_an_interval_and_a_video(simulated):
     flags = "--variant x --policy-updates 1 --eval-episodes 2 --eval-envs 1 --capture-video"
     run("baselines.bc", simulated, *flags.split())

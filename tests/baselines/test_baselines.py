@@ -60,6 +60,7 @@ def test_only_the_labelled_actions_count(script, additions, tmp_path, capsys):
     assert capsys.readouterr().out.endswith("is finished\n")
 
 
+@pytest.mark.slow
 def test_the_idm_sees_the_next_frame_and_the_policy_does_not(tmp_path):
     """Planted actions are random, and show in the next frame alone."""
     planted.write(tmp_path / "data", train=40, test=4, size=16, plain=True)

@@ -222,7 +222,8 @@ def test_eigen_cam_looks_where_the_features_are():
 
 
 @pytest.mark.usefixtures("real_figures")
-@pytest.mark.parametrize("way", ["in this process", pytest.param("commands", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("way", ["in this process", "commands"])
+@pytest.mark.slow
 def test_pictures_of_a_trained_model(way, tmp_path, monkeypatch, capsys):
     """From the command that makes runs to the page that shows them."""
     data_dir = planted.write(tmp_path / "data", train=2, test=2, length=8)

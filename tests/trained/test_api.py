@@ -156,6 +156,7 @@ def test_incomplete_runs():
         TrainedRun(RUN)
 
 
+@pytest.mark.slow
 def test_the_callers_settings_stay(monkeypatch):
     program = f"""
 import signal, matplotlib, torch

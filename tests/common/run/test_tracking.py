@@ -35,6 +35,7 @@ def finished(tmp_path, monkeypatch) -> Iterator[list[dict]]:
 
 
 @pytest.mark.usefixtures("real_figures")
+@pytest.mark.slow
 def test_results_and_figures_arrive(finished, data_dir, tmp_path):
     variant = "lr:1,2" + "x" * 130
     flags = f"--env planted --data-dir {data_dir} --track --variant {variant}".split()

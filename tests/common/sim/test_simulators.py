@@ -156,6 +156,7 @@ def test_physics_and_clean_render_are_those_of_the_control_suite(name, monkeypat
 
 
 @pytest.mark.parametrize("name", ["push", "button-press-topdown", "window-close"])
+@pytest.mark.slow
 def test_physics_and_clean_render_are_meta_worlds(name):
     """Beside its own environment, with the objects and the goal in the same place."""
     from metaworld.env_dict import ALL_V3_ENVIRONMENTS
@@ -226,6 +227,7 @@ def test_background_is_the_clip_upright_and_not_mirrored(tmp_path):
         assert left[2] > left[0] + 30 and right[0] > left[0] + 30 and right[1] > left[1] + 30
 
 
+@pytest.mark.slow
 def test_opengl_that_cannot_start_is_one_line_and_its_end_is_quiet():
     code = "from common.sim.envs import make_env; make_env('cheetah-run', renders=('clean',)).reset(seed=0)"
     for device, message in (("99", "OpenGL cannot start for rendering with MUJOCO_GL=egl"), (None, "")):
@@ -445,6 +447,7 @@ def test_scripted_experts_succeed_with_clipped_actions(env):
 
 
 @pytest.mark.parametrize("name", ["door-open", "cheetah-run"])
+@pytest.mark.slow
 def test_draft_quality_changes_only_a_few_pixels_of_meshes(name):
     episodes = []
     for quality in ("fast", "draft"):
