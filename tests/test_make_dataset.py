@@ -106,7 +106,7 @@ def test_results_are_compared_with_the_papers_expert_if_there_was_one(data_dir):
 
 
 def test_bytes_follow_from_the_arguments(data_dir, tmp_path):
-    """Whatever killed it, and however many workers it had."""
+    """A shard is the same when it is made alone."""
     for name in ("test/00000.h5", "train/00000.h5", "train/00005.h5"):
         path = tmp_path / name
         make_dataset.make_shard(arguments(tmp_path, DCS), path.parent.name, path, wanted=60)
