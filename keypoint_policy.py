@@ -75,6 +75,8 @@ class Args:
     """weight of the penalty on the width of a keypoint's attention"""
     keypoints_coverage: float = 0.1
     """weight of the penalty on salient pixels that no keypoint attends to"""
+    keypoints_consistency: float = field(default=3.0, kw_only=True)
+    """recordings: weight of the penalty on keypoints that move when the camera changes and the frame is realigned"""
     keypoints_updates: int = 1500
     """keypoints: updates"""
     keypoints_batch_size: int = 32
@@ -366,8 +368,13 @@ def coverage_target(weight: Tensor, positions: Tensor, agent: Tensor) -> Tensor:
     return F.normalize(parts, p=1)
 
 
-def keypoints_loss(keypoints: Keypoints, head: nn.Module, batch: Batch, progress: Tensor, args: Args) -> Batch:
-    """Error of the predicted poses. Narrow attention that covers all salient pixels spreads the keypoints out."""
+def keypoints_loss(
+    keypoints: Keypoints, head: nn.Module, batch: Batch, progress: Tensor, args: Args, is_paired: bool = False
+) -> Batch:
+    """Error of the predicted poses. Narrow attention that covers all salient pixels spreads the keypoints out.
+
+    is_paired: the batch is from `with_realigned`, and both halves should have the same keypoints.
+    """
     attention, positions, weight = keypoints.attend(batch["frames"])
     points = attention @ positions
     noisy = points + 0.6 / keypoints.size * torch.randn_like(points)
@@ -378,7 +385,18 @@ def keypoints_loss(keypoints: Keypoints, head: nn.Module, batch: Batch, progress
     coverage = -((attention.mean(1) + 1e-4).log() * target).sum(1).mean()
     width_weight = (args.keypoints_width * torch.as_tensor(3 * progress).clamp(max=1)).float()
     loss = error + width_weight * width + args.keypoints_coverage * coverage
-    return {"loss": loss, "pose_error": error, "width": width}
+    logs = {"loss": loss, "pose_error": error, "width": width}
+    if is_paired:
+        inconsistency = F.l1_loss(*points.chunk(2))
+        logs |= {"loss": loss + args.keypoints_consistency * inconsistency, "inconsistency": inconsistency}
+    return logs
+
+
+def with_realigned(batch: Batch, still: scene.Scene) -> Batch:
+    """A batch twice: as it is, and with its frames as alignment leaves them after random changes of the camera."""
+    rng = np.random.default_rng(torch.randint(2**31, (1,)).tolist())
+    frames = torch.from_numpy(np.stack([still.realigned(frame, rng) for frame in batch["frames"].numpy()]))
+    return {name: torch.cat([rows, frames if name == "frames" else rows]) for name, rows in batch.items()}
 
 
 def policy_loss(policy: Policy, batch: Batch, progress: Tensor, args: Args) -> Batch:
@@ -513,10 +531,14 @@ def train_keypoints(
     transitions = (
         train_set.transitions if is_paused is None else train_set.transitions[~is_paused[train_set.transitions]]
     )
+    is_paired = isinstance(train_set, aligned.Aligned) and args.keypoints_consistency > 0
 
-    def load(t: np.ndarray) -> Batch:
+    def read(t: np.ndarray) -> Batch:
         masks = unpack_masks(train_set.read("masks", t[:, None]), keypoints.size)[:, 0, 0]
         return read_frames(train_set, t) | {"agent": pose.dilated(masks.byte()), "target": targets()[t]}
+
+    def load(t: np.ndarray) -> Batch:
+        return with_realigned(read(t[::2]), train_set.scene) if is_paired else read(t)
 
     path = shared_path(args, train_set)
     with lock(path.with_suffix(".lock"), wait=True):  # of runs that start together, one trains
@@ -528,7 +550,7 @@ def train_keypoints(
             else:
                 keypoints.saliency.load_state_dict(Saliency(keypoints.size).fit(train_set).state_dict())
         model = nn.ModuleList([keypoints, head])
-        loss = partial(keypoints_loss, keypoints, head, args=args)
+        loss = partial(keypoints_loss, keypoints, head, args=args, is_paired=is_paired)
         train(run, args, "keypoints", model, loss, load, transitions)
 
         stage = read_checkpoint(run.dir / "keypoints.pt")

@@ -7,12 +7,11 @@ from collections.abc import Collection
 import cv2
 import numpy as np
 
-from common.robot.scene import warped
+from common.robot.scene import DEGREES, DRIFT, GAIN, SHIFT, ZOOM, camera_move, warped
 
 KINDS = ("shift", "turn", "zoom", "gain", "drift")
 CAMERAS = {"none": (), **{kind: (kind,) for kind in KINDS}, "all": KINDS}
 ENLARGED = 2  # the camera has more pixels than the dataset
-SHIFT, DEGREES, ZOOM, GAIN, DRIFT = 0.05, 3, 0.05, 0.4, 0.15
 DRIFT_PERIOD = 60  # frames
 
 
@@ -27,9 +26,8 @@ class Change:
         size = {kind: scale * (kind in kinds) for kind in KINDS}
         turn, zoom = rng.choice([-1, 1], 2)
         direction, self.phase = rng.uniform(0, 2 * np.pi, 2)
-        matrix = cv2.getRotationMatrix2D((0.5, 0.5), DEGREES * size["turn"] * turn, 1 + ZOOM * size["zoom"] * zoom)
-        matrix[:, 2] += SHIFT * size["shift"] * np.array([np.cos(direction), np.sin(direction)])
-        self.warp = np.vstack([matrix, [0, 0, 1]])
+        shift = SHIFT * size["shift"] * np.array([np.cos(direction), np.sin(direction)])
+        self.warp = camera_move(shift, DEGREES * size["turn"] * turn, 1 + ZOOM * size["zoom"] * zoom)
         self.gain = 1 + GAIN * size["gain"] * rng.uniform(-1, 1, 3)
         self.drift = DRIFT * size["drift"]
 

@@ -29,6 +29,10 @@ STARTS = [np.array([[1, 0, x], [0, 1, y], [0, 0, 1]]) for x in (-0.05, 0.05) for
 LEAST_GAIN, GAINS = 0.02, (0.4, 2.0)
 LEAST_MOVE, MAX_MOVE, MAX_ZOOM = 0.0025, 0.2, 0.15
 
+# The changes of an ordinary day, and the errors with which they are estimated.
+SHIFT, DEGREES, ZOOM, GAIN, DRIFT = 0.05, 3, 0.05, 0.4, 0.15
+WARP_ERROR, GAIN_ERROR = 0.001, 0.005
+
 # In levels of a uint8 color.
 LEVELS = np.arange(256)[:, None, None]
 DARK, CLIPPED = 16, 243  # a codec and a resize smear clipped values
@@ -54,6 +58,13 @@ def from_pixels(size: int) -> np.ndarray:
 def in_pixels(warp: np.ndarray, size: int) -> np.ndarray:
     """The warp as OpenCV takes it."""
     return (to_pixels(size) @ warp @ from_pixels(size))[:2].astype(np.float32)
+
+
+def camera_move(shift: np.ndarray, degrees: float, zoom: float) -> np.ndarray:
+    """The warp that turns and zooms about the frame's center, and then shifts."""
+    matrix = cv2.getRotationMatrix2D((0.5, 0.5), degrees, zoom)
+    matrix[:, 2] += shift
+    return np.vstack([matrix, IDENTITY[2]])
 
 
 def warped(image: np.ndarray, warp: np.ndarray, interpolation: int = cv2.INTER_LINEAR) -> np.ndarray:
@@ -234,6 +245,15 @@ class Scene:
         if not self.in_picture.all():
             is_scene |= ~self.in_picture | (warped(self.in_picture.astype(np.uint8), warp) == 0)
         return cv2.copyTo(self.color, is_scene.astype(np.uint8), aligned)
+
+    def realigned(self, frame: np.ndarray, rng: np.random.Generator) -> np.ndarray:
+        """An aligned frame, filmed under random changes and aligned again: blurred, clipped and cut at its border."""
+        turn, zoom, exposure = rng.uniform(-1, 1, 3)
+        move = camera_move(SHIFT * rng.uniform(-1, 1, 2), DEGREES * turn, 1 + ZOOM * zoom)
+        gain = (1 + GAIN * rng.uniform(-1, 1, 3)) * (1 + DRIFT * exposure)
+        filmed = looked_up(warped(frame, move, cv2.INTER_CUBIC), LEVELS * gain)
+        warp = camera_move(rng.normal(0, WARP_ERROR, 2), 0, 1) @ np.linalg.inv(move)
+        return self.align(filmed, warp, gain * rng.normal(1, GAIN_ERROR, 3))
 
     def is_unchanged(self, frame: np.ndarray, warp: np.ndarray, gain: np.ndarray) -> bool:
         if warp is not IDENTITY:
