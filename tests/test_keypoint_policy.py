@@ -29,11 +29,11 @@ from common.cli import UserError, read_json, write_arrays
 from common.data import Dataset, open_arrays
 from common.evaluation import episode_seed
 from common.robot import labels, pose
-from common.robot.scene import Scene
+from common.robot.scene import Scene, Tracker
 from common.run import Run, read_checkpoint, read_metrics
 from reports.paper import DMW
 from reports.runs import read_runs
-from trained.control import Controller
+from trained.control import Controller, scene_of
 
 ROOT = Path(__file__).parents[1]
 
@@ -271,6 +271,27 @@ def test_recordings_are_aligned_and_their_pauses_are_left_out(tmp_path, capsys):
         keypoint_policy.main(replace(args, variant="all", keep_pauses=True, align=False, policy_max_length=None))
     assert len(train.call_args.args[-1]) == 168
     assert Controller(folder_of(replace(args, variant="all")))(episodes[0]["video/observation"][0]).shape == (2,)
+
+
+@pytest.mark.slow
+def test_the_keypoints_of_recordings_learn_to_stay_when_the_camera_changes(tmp_path):
+    rng = np.random.default_rng(0)
+    episodes = [desk.episode(desk.wander(rng, 20), rng) for _ in range(7)]
+    desk.write(tmp_path, episodes[:-1], episodes[-1:])
+    sizes = {"keypoints_count": 8, "keypoints_pixels": 48, "keypoints_updates": 150, "policy_updates": 1}
+    args = keypoint_policy.Args("desk", actions="true", data_dir=tmp_path, runs_dir=tmp_path, variant="on", **sizes)
+    frames = episodes[-1]["video/observation"].repeat(3, axis=0)
+    changed = [Change(KINDS, rng)(frame) for frame in frames]
+
+    def displacement(args):
+        keypoint_policy.main(args)
+        policy = keypoint_policy.Policy(args, desk.SIZE, 2).eval()
+        policy.load_state_dict(read_checkpoint(folder_of(args) / "policy.pt")["model"])
+        aligned = np.stack([Tracker(scene_of(policy))(frame) for frame in changed])
+        before, after = (policy.keypoints(torch.from_numpy(each)) for each in (frames, aligned))
+        return (after - before).abs().mean().item()
+
+    assert displacement(args) < 0.7 * displacement(replace(args, variant="off", keypoints_consistency=0))
 
 
 @pytest.mark.slow

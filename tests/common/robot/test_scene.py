@@ -7,9 +7,10 @@ import pytest
 
 from benchmarks.changes import KINDS, Change
 from common.media import as_square
-from common.robot.scene import MIN_MATCH, Scene, Tracker, distance
+from common.robot.scene import MIN_MATCH, Scene, Tracker, distance, is_near
 
 ON_DESK = desk.ROWS >= desk.HORIZON
+RED = np.uint8([175, 30, 20])  # of the disk
 INSIDE = np.s_[28:52, 12:52]  # seen by every camera
 
 
@@ -34,6 +35,15 @@ def test_changes_within_the_tolerances_are_undone(tracker, kinds, scale):
             assert distance(tracker.warp @ change.warp) < 0.01
             assert np.quantile(np.abs(aligned.astype(int) - frame)[INSIDE], 0.75) <= 5
             assert tracker.match > 0.6
+
+
+def test_realigning_alters_a_frame_but_leaves_the_disk_in_place(tracker):
+    rng = np.random.default_rng(0)
+    for frame in film(0):
+        realigned = tracker.scene.realigned(frame, rng)
+        assert 0 < np.abs(realigned.astype(int) - frame)[INSIDE].mean() < 6
+        disks = [np.argwhere(ON_DESK & is_near(each, np.full_like(frame, RED), 20)) for each in (frame, realigned)]
+        assert np.median(disks[1], axis=0) == pytest.approx(np.median(disks[0], axis=0), abs=1)
 
 
 def test_a_larger_frame_is_aligned_before_it_is_resized(tracker):
