@@ -2,7 +2,7 @@
 
     python -m benchmarks.ten_episodes
     python -m benchmarks.ten_episodes --tasks push --seeds 1 --labels learned alone true
-    python -m benchmarks.ten_episodes --labels play --seeds 1   # no labelled episode, but one minute of random play
+    python -m benchmarks.ten_episodes --labels play --seeds 1 --hard-seeds 2 3   # from a minute of random play
 
 Rerun the same command to resume. Every run has one thread, and a log in <runs-dir>/logs.
 """
@@ -86,6 +86,13 @@ class Args:
     """runs at a time"""
     record: Path | None = None
     """a JSON file to add the results to; the tables then show all that it holds"""
+    hard_seeds: tuple[int, ...] = ()
+    """further seeds for reach, push, pick-place and peg-insert-side"""
+
+
+def seeds_and_tasks(args: Args) -> list[tuple[int, str]]:
+    hard = [task for task in args.tasks if task in HARD_TASKS]
+    return list(dict.fromkeys([*itertools.product(args.seeds, args.tasks), *itertools.product(args.hard_seeds, hard)]))
 
 
 def execute(args: Args, task: str, name: str, command: str, *flags: object) -> None:
@@ -239,7 +246,7 @@ def main(args: Args) -> None:
         return [measure(args, task, labels, episodes, seed, latents[task]) for labels, episodes in settings]
 
     with ThreadPoolExecutor(args.jobs) as pool:
-        for new_rows in pool.map(lambda job: measure_seed(*job), itertools.product(dict.fromkeys(args.seeds), tasks)):
+        for new_rows in pool.map(lambda job: measure_seed(*job), seeds_and_tasks(args)):
             rows |= {key(row): row for row in new_rows}
             if args.record:
                 write_json(args.record, commands | {"runs": sorted(rows.values(), key=key)})

@@ -365,6 +365,11 @@ def test_the_shipped_policy_pushes(tmp_path, capsys):
         assert video.streams.video[0].width == 4 * 256
 
 
+def test_only_the_hard_tasks_get_the_further_seeds():
+    args = ten_episodes.Args(("push", "door-open", "push"), seeds=(1,), hard_seeds=(1, 2))
+    assert ten_episodes.seeds_and_tasks(args) == [(1, "push"), (1, "door-open"), (2, "push")]
+
+
 def test_means_of_the_table_take_only_complete_seeds():
     rows = [{"task": task, "labels": "pose", "seed": 1, "success_rate": 0.5} for task in DMW]
     rows += [{"task": task, "labels": "pose", "seed": 2, "success_rate": 1.0} for task in ten_episodes.HARD_TASKS]
