@@ -387,7 +387,8 @@ def keypoints_loss(
     loss = error + width_weight * width + args.keypoints_coverage * coverage
     logs = {"loss": loss, "pose_error": error, "width": width}
     if is_paired:
-        inconsistency = F.l1_loss(*points.chunk(2))
+        plain, realigned = points.chunk(2)
+        inconsistency = F.l1_loss(plain, realigned)
         logs |= {"loss": loss + args.keypoints_consistency * inconsistency, "inconsistency": inconsistency}
     return logs
 
@@ -531,14 +532,14 @@ def train_keypoints(
     transitions = (
         train_set.transitions if is_paused is None else train_set.transitions[~is_paused[train_set.transitions]]
     )
-    is_paired = isinstance(train_set, aligned.Aligned) and args.keypoints_consistency > 0
+    still = train_set.scene if isinstance(train_set, aligned.Aligned) and args.keypoints_consistency > 0 else None
 
     def read(t: np.ndarray) -> Batch:
         masks = unpack_masks(train_set.read("masks", t[:, None]), keypoints.size)[:, 0, 0]
         return read_frames(train_set, t) | {"agent": pose.dilated(masks.byte()), "target": targets()[t]}
 
     def load(t: np.ndarray) -> Batch:
-        return with_realigned(read(t[::2]), train_set.scene) if is_paired else read(t)
+        return with_realigned(read(t[::2]), still) if still else read(t)
 
     path = shared_path(args, train_set)
     with lock(path.with_suffix(".lock"), wait=True):  # of runs that start together, one trains
@@ -550,7 +551,7 @@ def train_keypoints(
             else:
                 keypoints.saliency.load_state_dict(Saliency(keypoints.size).fit(train_set).state_dict())
         model = nn.ModuleList([keypoints, head])
-        loss = partial(keypoints_loss, keypoints, head, args=args, is_paired=is_paired)
+        loss = partial(keypoints_loss, keypoints, head, args=args, is_paired=still is not None)
         train(run, args, "keypoints", model, loss, load, transitions)
 
         stage = read_checkpoint(run.dir / "keypoints.pt")
