@@ -38,6 +38,7 @@ from common import pictures
 from common.advice import mask_kind
 from common.cli import UserError, keep_settings, read_json, start_script, write_json
 from common.data import Dataset
+from common.robot import aligned
 from common.run import get_device
 from importers.masks.mask_import import import_masks
 from segmentation import sam
@@ -108,6 +109,8 @@ class Args:
     """the second and later --frame, each with its boxes and clicks"""
     compile: bool = False
     """torch.compile SAM for tracking every frame; it takes minutes, and masks may differ in single pixels"""
+    align: bool = True
+    """recordings: undo changes of the light before SAM and the student see a frame"""
 
     @property
     def prompt_flags(self) -> list[Flags]:
@@ -160,6 +163,22 @@ def open_splits(args: Args, render: str, masks: str = "gt") -> dict[str, Dataset
     }
 
 
+def is_relit(args: Args, renders: Sequence[str]) -> bool:
+    """Whether frames are segmented in one light. Masks that were begun on the stored frames are finished on them."""
+    if not args.align or args.import_dir or list(renders) != ["video"]:
+        return False
+    path = args.folder / f"{args.name}.json"
+    return not (path.exists() and made_files(args)) or read_json(path).get("relit", False)
+
+
+def splits_to_segment(args: Args, render: str) -> dict[str, Dataset]:
+    splits = open_splits(args, render)
+    if not is_relit(args, [render]):
+        return splits
+    scene = aligned.fit_scene(splits["train"])
+    return {split: aligned.Relit(dataset, scene) for split, dataset in splits.items()}
+
+
 def made_files(args: Args) -> list[str]:
     """The patterns of the masks and students that exist under this name."""
     patterns = (f"*/[0-9]*.{args.name}.h5", f"{args.name}.*.pt")
@@ -197,7 +216,7 @@ def get_teacher(args: Args) -> Teacher:
 
 def get_carriers(args: Args, plan: Plan, renders: list[str]) -> dict[str, Carrier]:
     """By render; none if each episode has its boxes."""
-    return {render: Carrier(plan.marks, open_splits(args, render)) for render in renders if plan.marks}
+    return {render: Carrier(plan.marks, splits_to_segment(args, render)) for render in renders if plan.marks}
 
 
 def sam_settings(args: Args, prompts: Prompts | Plan) -> dict[str, Any]:
@@ -216,13 +235,15 @@ def begin(args: Args, renders: Sequence[str], settings: dict[str, Any]) -> Calla
     made = made_files(args)
     if len(renders) < len(read_json(args.folder / "meta.json")["renders"]):
         settings = settings | {"render": args.render}
+    if is_relit(args, renders):
+        settings = settings | {"relit": True}
     if not made:  # an earlier try made nothing. Not deleted first: trackers that start together read it meanwhile.
         write_json(path, settings)
         path.with_suffix(".added.json").unlink(missing_ok=True)
     advice = f"Repeat them to resume, take another --name, or delete {' and '.join(made)}."
     # A checkpoint's content is compared only if both sides know it.
     digest = ((read_json(path) if path.exists() else {}) | settings).get("checkpoint_sha256")
-    defaults = {"render": "both", "distilled": False, "carried": False, "checkpoint_sha256": digest}
+    defaults = {"render": "both", "distilled": False, "carried": False, "relit": False, "checkpoint_sha256": digest}
     keep_settings(path, settings, advice, defaults)
     return partial(keep_settings, path, read_json(path), f"Another process has taken the name {args.name} meanwhile.")
 
@@ -275,7 +296,7 @@ def distill(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> dic
     quality = args.folder / f"{args.name}.quality.json"
     students, metrics = {}, {}
     for render in renders:  # a shared student would let the distractor's masks profit from clean frames
-        splits = open_splits(args, render)
+        splits = splits_to_segment(args, render)
         train = splits["train"]
         carrier = carriers.get(render)
         prompts = carrier or plan.boxes["train"]
@@ -315,7 +336,7 @@ def apply_student(args: Args, datasets: dict[str, Dataset], renders: list[str]) 
         path = student_path(args, render)
         if not path.exists():
             save_student(load_student(args.student), path)  # a dataset keeps the student that made its masks
-        draw_doubtful(path.with_suffix(".doubtful.png"), student, list(open_splits(args, render).values()), None)
+        draw_doubtful(path.with_suffix(".doubtful.png"), student, list(splits_to_segment(args, render).values()), None)
     students = dict.fromkeys(renders, student)
     write_masks(mask_files(datasets, args.name), renders, partial(with_student, students), check, allow_blank=True)
 
@@ -336,7 +357,7 @@ def mask_sets(args: Args, renders: list[str]) -> list[tuple[Args, list[str]]]:
 
 def make_set(args: Args, renders: list[str]) -> None:
     """Makes the missing masks of one set, and reports on all of them."""
-    datasets = open_splits(args, renders[-1])
+    datasets = splits_to_segment(args, renders[-1])
     metrics = {}
     if args.import_dir:
         import_masks(args.import_dir, datasets.values(), renders, args.name, args.mask_labels or ())
@@ -364,7 +385,7 @@ def main(args: Args) -> None:
     if args.render != "both" and renders != ["video"]:
         renders = [args.render]
     if args.show_boxes:
-        preview(args, open_splits(args, renders[-1]), renders)
+        preview(args, splits_to_segment(args, renders[-1]), renders)
         return
     for set_args, set_renders in mask_sets(args, renders):
         make_set(set_args, set_renders)

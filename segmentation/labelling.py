@@ -15,6 +15,7 @@ from tqdm import tqdm
 from common.advice import duration
 from common.cli import UserError, write_arrays
 from common.data import Dataset
+from common.robot.aligned import Relit
 from segmentation import sam
 from segmentation.carry import Carrier
 from segmentation.student import Student
@@ -90,6 +91,13 @@ class TrackingProgress:
         self.last = now
 
 
+def read_frames(dataset: Dataset, number: int, render: str) -> np.ndarray:
+    """A shard's frames, as SAM and the student see them."""
+    if isinstance(dataset, Relit):
+        return dataset.read("frames", np.arange(*dataset.shard_start[number : number + 2])[None])[0].numpy()
+    return dataset.shards[number][f"{render}/observation"]
+
+
 def with_sam(
     predictor: nn.Module,
     boxes: Mapping[str, np.ndarray | Sequence[np.ndarray]],
@@ -103,8 +111,8 @@ def with_sam(
 
     carriers: by render; they take the place of the boxes.
     """
-    arrays = dataset.shards[number]
-    episodes = np.split(arrays[f"{render}/observation"], arrays["episode_start"][1:-1])
+    frames = read_frames(dataset, number, render)
+    episodes = np.split(frames, dataset.shards[number]["episode_start"][1:-1])
     first = int(dataset.episode_of(dataset.shard_start[number]))  # episodes are counted through the split
     batch_size = 8 if next(predictor.parameters()).is_cuda else 1  # a CPU gains nothing from more
     if carriers:
@@ -114,6 +122,6 @@ def with_sam(
 
 def with_student(students: dict[str, Student], dataset: Dataset, number: int, render: str) -> np.ndarray:
     """The same from the student of that render."""
-    frames = dataset.shards[number][f"{render}/observation"]
+    frames = read_frames(dataset, number, render)
     chunks = (students[render].segment(frames[start : start + CHUNK]) for start in range(0, len(frames), CHUNK))
     return np.concatenate([np.packbits(masks.flatten(1).numpy(), axis=1) for masks in chunks])

@@ -168,6 +168,22 @@ def align(train_set: Dataset, test_set: Dataset) -> tuple[Dataset, Dataset]:
     return Aligned(train_set, scene), Aligned(test_set, scene)
 
 
+class Relit(Dataset):
+    """A split whose frames are read in a scene's light, but not moved: prompts and masks fit the stored ones."""
+
+    def __init__(self, dataset: Dataset, scene: Scene) -> None:
+        vars(self).update(vars(dataset))
+        self.scene = scene
+        self.warp = functools.cache(lambda episode: scene.register(background(*probes(dataset, episode))))
+
+    def read(self, name: str, index: np.ndarray, pin: bool = False) -> torch.Tensor:
+        windows = super().read(name, index, pin)
+        if name == "frames" and self.scene.has_edges:
+            for frame, episode in zip(windows.flatten(0, 1).numpy(), self.episode_of(index).flat):
+                frame[:] = self.scene.relit(frame, self.warp(episode))
+        return windows
+
+
 def shapes_note(dataset: Dataset) -> str:
     """A sentence on the recordings' shapes, if their aspect ratios differ."""
     imports = [dataset.meta, *dataset.meta.get("added", [])]

@@ -176,7 +176,7 @@ class Scene:
     def view(self, frame: np.ndarray, warp: np.ndarray) -> np.ndarray:
         return resized(warped(frame, warp), self.size)
 
-    def compare(self, frame: np.ndarray, warp: np.ndarray) -> tuple[float, np.ndarray]:
+    def compare(self, frame: np.ndarray, warp: np.ndarray, edges: bool = True) -> tuple[float, np.ndarray]:
         """The match and the gain. The match is the share of the scene's edges, or of its colors, that are in place."""
         seen = self.view(frame, warp)
         gain = self.gain(seen)
@@ -185,7 +185,7 @@ class Scene:
         expected = np.minimum(self.small, 255 / gain)  # what clipping leaves of the scene
         difference = (seen - expected).reshape(-1, 3).take(self.pixels, 0)
         match = share(in_all_channels(np.abs(difference) < OTHER_COLOR), visible)
-        if self.has_edges:
+        if edges and self.has_edges:
             error = np.linalg.norm(slopes(seen - expected, self.pixels), axis=1) / (self.steepness + 1e-6)
             match = min(match, share((1 - error**2).clip(0), self.edge_weight * visible))
         return match, gain
@@ -245,6 +245,11 @@ class Scene:
         if not self.in_picture.all():
             is_scene |= ~self.in_picture | (warped(self.in_picture.astype(np.uint8), warp) == 0)
         return cv2.copyTo(self.color, is_scene.astype(np.uint8), aligned)
+
+    def relit(self, frame: np.ndarray, warp: np.ndarray) -> np.ndarray:
+        """The frame in the scene's light, but not moved. It stays as it is if it has the colors of another scene."""
+        match, gain = self.compare(frame, warp, edges=False)  # a rough warp is enough for the gain
+        return ungained(frame, gain) if match >= MIN_MATCH and np.abs(gain - 1).max() >= LEAST_GAIN else frame
 
     def realigned(self, frame: np.ndarray, rng: np.random.Generator) -> np.ndarray:
         """An aligned frame, filmed under random changes and aligned again: blurred, clipped and cut at its border."""
