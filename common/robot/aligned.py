@@ -37,7 +37,6 @@ PROBES = 7  # frames of an episode that tell where its camera stands
 CANDIDATES = 32  # episodes among which the most typical is chosen
 SAMPLES = 48  # frames from which the scene is taken
 MAX_SWAY = 0.02  # share of the frame by which a fixed camera may move within an episode
-SHARED = 0.97  # share of the episodes that see a pixel of the shared view
 MAX_NAMES = 10
 
 MOVING = "the camera moves"
@@ -140,8 +139,6 @@ class Aligned(Dataset):
         self.scene = scene
         self.gains = np.full((self.shard_start[-1], 3), np.nan, np.float32)  # filled as frames are read
         self.cameras = [find_camera(scene, *probes(self, episode)) for episode in range(len(self.episode_start) - 1)]
-        views = [in_view(IDENTITY if each.warp is None else each.warp, self.image_size) for each in self.cameras]
-        self.shared_view = np.mean(views, axis=0) > SHARED
 
     def read(self, name: str, index: np.ndarray, pin: bool = False) -> torch.Tensor:
         windows = super().read(name, index, pin)
@@ -161,11 +158,6 @@ class Aligned(Dataset):
     def names(self) -> list[str]:
         """The recording of each episode."""
         return recording_names(self)
-
-
-def shared_view(dataset: Dataset) -> np.ndarray:
-    """The pixels that nearly all episodes of a split have filmed, bool (H, W). Alignment invents the others."""
-    return getattr(dataset, "shared_view", np.ones((dataset.image_size,) * 2, bool))
 
 
 def align(train_set: Dataset, test_set: Dataset) -> tuple[Dataset, Dataset]:

@@ -21,7 +21,7 @@ from common.cli import UserError
 from common.data import Dataset
 from common.robot import action_columns, labels
 from common.robot.action_columns import Column
-from common.robot.aligned import Aligned, shared_view
+from common.robot.aligned import Aligned
 from common.robot.scene import Scene
 from common.robot.sources import source_file
 from common.tasks import get_task
@@ -180,7 +180,6 @@ class Joined(Dataset):
         cached = ("transitions", "labelled_episodes", "labelled_transitions")
         vars(self).update({name: value for name, value in vars(own).items() if name not in cached})
         self.parts = [own, *others]
-        self.shared_view = np.all([shared_view(part) for part in self.parts], axis=0)
         self.shard_start = np.cumsum([0, *(part.shard_start[-1] for part in self.parts)])
         starts = [start + part.episode_start[:-1] for start, part in zip(self.shard_start, self.parts)]
         self.episode_start = np.concatenate([*starts, self.shard_start[-1:]])

@@ -13,7 +13,6 @@ from torch import Tensor
 
 from common.cli import UserError
 from common.data import Dataset, ahead
-from common.robot.aligned import shared_view
 
 BITS = 5  # of each color channel
 LEVELS = 2**BITS
@@ -53,13 +52,12 @@ class PoseCode:
     """Fitted on a train split, and then called on any split.
 
     A segmenter's outline flickers. So the masks are dilated, and a pixel in them counts by how often its color belongs
-    to the agent. The border that a moved camera has not filmed counts in no episode.
+    to the agent.
     blurs: standard deviations, as shares of the frame's width. Blurring makes the code nearly linear in small motions.
     """
 
     def __init__(self, dataset: Dataset, blurs: Sequence[float], dim: int, device: torch.device) -> None:
         self.device = device
-        self.view = torch.from_numpy(shared_view(dataset)).to(device)
         sample = dataset.some(MAX_SAMPLES)
         inside, everywhere = torch.zeros(2, COLORS, device=device)
         for colors, masks in self.read(dataset, sample):
@@ -101,7 +99,7 @@ class PoseCode:
         """Batches (B, 4, GRID, GRID): the agent's colors on black, and its silhouette."""
         pool = F.adaptive_avg_pool1d(torch.eye(dataset.image_size, device=self.device), GRID)  # (H, GRID)
         for colors, masks in self.read(dataset, frames):
-            agent = F.embedding((colors + 1).mul_(dilated(masks) * self.view), self.channels)
+            agent = F.embedding((colors + 1).mul_(dilated(masks)), self.channels)
             rows = (pool.T @ agent.flatten(2)).unflatten(2, (-1, 4))
             yield rows.movedim(-1, 1) @ pool
 

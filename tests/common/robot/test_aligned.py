@@ -6,7 +6,6 @@ import cv2
 import desk
 import numpy as np
 import pytest
-import torch
 import tyro
 from checkout import SHARED, first_existing
 
@@ -15,8 +14,7 @@ import label_actions
 from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json
 from common.data import Dataset
-from common.robot import aligned, borrowed, pose
-from common.robot.scene import camera_move
+from common.robot import aligned
 
 
 def episodes(seeds, length=20, **options):
@@ -47,22 +45,6 @@ def test_half_of_the_episodes_are_moved_onto_the_others(tmp_path, seed):
     assert (masks & true).sum() > 0.9 * (masks | true).sum()
     (note,) = aligned.describe([train_set, test_set])
     assert note.startswith("Moved 5 of 9 episodes")
-
-
-def test_the_pose_code_ignores_the_border_that_a_moved_camera_has_not_filmed(tmp_path):
-    bump = Change((), np.random.default_rng(0))
-    bump.warp = camera_move(np.array([0.06, 0]), 0, 1)
-    train = [*episodes(range(4)), *episodes([4], change=bump)]
-    for each in train:  # the agent reaches the right border
-        each["video/mask"] |= np.packbits((desk.COLUMNS >= 56) & (desk.ROWS >= 56))
-    moved, unmoved = aligned.align(*splits(desk.write(tmp_path, train, train[:1])))
-
-    def border(dataset):
-        (grid,) = pose.PoseCode(dataset, [1 / 8], 4, torch.device("cpu")).grids(unmoved, np.arange(1))
-        return grid[0, 3, -3:].sum(0)
-
-    assert border(unmoved)[-1] > 0 and border(moved)[-3] > 0
-    assert border(moved)[-1] == border(borrowed.Joined(unmoved, [moved]))[-1] == 0
 
 
 def test_a_moving_camera_and_another_scene_are_named(tmp_path):
