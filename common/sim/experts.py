@@ -129,7 +129,7 @@ def scripted(state: np.ndarray, policy: Any) -> np.ndarray:
 class RandomPlay:
     """Moves Meta-World's hand from one random point to the next, and opens or closes its gripper at random times."""
 
-    LOW, HIGH = (-0.35, 0.45, 0.0), (0.35, 0.95, 0.35)  # m: where the tasks take place
+    LOW, HIGH = (-0.35, 0.35, 0.0), (0.35, 0.95, 0.48)  # m: beyond all tasks' poses, since a move seldom gets there
 
     def __init__(self) -> None:
         self.reset(0)
