@@ -216,10 +216,11 @@ class Saliency(nn.Module):
         change = distance(frames, later) * free
         self.has_video.copy_((change > 12).sum(0) > 0.2 * free.sum(0))
 
-        self.fit_still_scene(frames[::4], agent[::4])
+        sharp = np.flatnonzero(aligned.is_sharp(dataset, index[:, 0]))[::4]
+        self.fit_still_scene(frames[sharp], agent[sharp])
         if self.noise:  # the video bleeds into the pixels beside it
             self.has_video.copy_(grown(self.has_video, 1))
-            self.fit_still_scene(frames[::4], agent[::4])
+            self.fit_still_scene(frames[sharp], agent[sharp])
         codes = self(frames)
         # Noise scatters each color over about so many codes, so their counts are pooled.
         sigma = self.noise.item() / 16

@@ -168,6 +168,14 @@ def align(train_set: Dataset, test_set: Dataset) -> tuple[Dataset, Dataset]:
     return Aligned(train_set, scene), Aligned(test_set, scene)
 
 
+def is_sharp(dataset: Dataset, t: np.ndarray) -> np.ndarray:
+    """Which of the frames t alignment has not moved, and so blurred; all, if they are fewer than a quarter."""
+    if not isinstance(dataset, Aligned):
+        return np.ones(len(t), bool)
+    is_unmoved = np.array([camera.warp is IDENTITY for camera in dataset.cameras])[dataset.episode_of(t)]
+    return is_unmoved | (is_unmoved.mean() < 0.25)
+
+
 class Relit(Dataset):
     """A split whose frames are read in a scene's light, but not moved: prompts and masks fit the stored ones."""
 

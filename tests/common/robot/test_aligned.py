@@ -10,6 +10,7 @@ import tyro
 from checkout import SHARED, first_existing
 
 import import_data
+import keypoint_policy
 import label_actions
 from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json
@@ -45,6 +46,17 @@ def test_half_of_the_episodes_are_moved_onto_the_others(tmp_path, seed):
     assert (masks & true).sum() > 0.9 * (masks | true).sum()
     (note,) = aligned.describe([train_set, test_set])
     assert note.startswith("Moved 5 of 9 episodes")
+
+
+def test_the_still_scene_of_the_saliency_comes_from_unmoved_episodes(tmp_path):
+    rng = np.random.default_rng(0)
+    train = [episodes([number], change=Change(KINDS, rng) if number % 2 == 0 else None)[0] for number in range(8)]
+    train_set, _ = aligned.align(*splits(desk.write(tmp_path, train, train[:1])))
+    color = keypoint_policy.Saliency(desk.SIZE).fit(train_set).still_color.numpy()
+    filmed = np.concatenate([each["video/observation"] for each in train[1::2]])
+    assert (filmed == color).all(3).any(0).all()
+    train_set.cameras[1:6] = [train_set.cameras[0]] * 5  # too few are left
+    assert aligned.is_sharp(train_set, train_set.transitions).all()
 
 
 def test_a_moving_camera_and_another_scene_are_named(tmp_path):
