@@ -209,3 +209,10 @@ def test_random_play_covers_the_workspace_and_follows_from_the_seed():
     assert set(first["action"][:-1, 3]) == {-1, 1}
     with pytest.raises(UserError, match="has no play expert"):
         load_expert(DCS, "play")
+
+
+def test_a_minute_of_play_reaches_the_poses_of_the_window_tasks():
+    env = make_env("reach", renders=(), masks=False, max_steps=200)
+    expert = load_expert("reach", "play")
+    hand = np.concatenate([make_dataset.play(env, expert, seed)["state"] for seed in range(24)])[:, :3]
+    assert hand[:, 1].min() < 0.42 and hand[:, 2].max() > 0.4
