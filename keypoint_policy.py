@@ -151,6 +151,7 @@ def defaults(env: str, quick: bool) -> Args:
 
 RING = [(y, x) for y in (-1, 0, 1) for x in (-1, 0, 1) if y or x]
 BORDER = 6
+LEAST_NOISE = 16  # of frames that have any, in levels of a color
 CONTEXT = [(0, 0)] + [(y * radius, x * radius) for radius in (1, 3, BORDER) for y, x in RING]  # around a pixel
 
 
@@ -204,7 +205,7 @@ class Saliency(nn.Module):
             median = deviation.median().item()
             is_off_by_little = (deviation > 0) & (deviation < 4)  # a good codec repeats most pixels, but not all
             if median or is_off_by_little.float().mean() > 0.1:
-                self.noise.fill_(min(16 + 4 * median, 64))
+                self.noise.fill_(min(LEAST_NOISE + 4 * median, 64))
 
     def fit(self, dataset: Dataset, samples: int = 1000) -> Saliency:
         """Takes the statistics from pairs of frames that lie a few steps apart. On the CPU."""
@@ -217,6 +218,8 @@ class Saliency(nn.Module):
         self.has_video.copy_((change > 12).sum(0) > 0.2 * free.sum(0))
 
         sharp = np.flatnonzero(aligned.is_sharp(dataset, index[:, 0]))[::4]
+        if isinstance(dataset, aligned.Aligned):  # even if they are lossless, the camera's next frames will differ
+            self.noise.fill_(LEAST_NOISE)
         self.fit_still_scene(frames[sharp], agent[sharp])
         if self.noise:  # the video bleeds into the pixels beside it
             self.has_video.copy_(grown(self.has_video, 1))

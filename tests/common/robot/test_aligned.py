@@ -59,6 +59,16 @@ def test_the_still_scene_of_the_saliency_comes_from_unmoved_episodes(tmp_path):
     assert aligned.is_sharp(train_set, train_set.transitions).all()
 
 
+def test_lossless_recordings_are_not_taken_for_exact_renders(tmp_path):
+    train = episodes(range(4))
+    for each in train:
+        agent = np.unpackbits(each["video/mask"]).reshape(-1, desk.SIZE, desk.SIZE, 1)
+        each["video/observation"] = np.where(agent, np.uint8([175, 30, 20]), desk.surface())
+    stored = splits(desk.write(tmp_path, train, train[:1]))
+    assert keypoint_policy.Saliency(desk.SIZE).fit(stored[0]).noise == 0
+    assert keypoint_policy.Saliency(desk.SIZE).fit(aligned.align(*stored)[0]).noise == 16
+
+
 def test_a_moving_camera_and_another_scene_are_named(tmp_path):
     slow, fast = (panned(*episodes([9]), pixels) for pixels in (0.2, 2))
     desk.write(tmp_path, [*episodes(range(5)), slow, *episodes([7], desk=1)], [fast])
