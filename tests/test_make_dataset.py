@@ -211,6 +211,7 @@ def test_random_play_covers_the_workspace_and_follows_from_the_seed():
         load_expert(DCS, "play")
 
 
+@pytest.mark.slow
 def test_a_minute_of_play_reaches_the_poses_of_the_window_tasks():
     env = make_env("reach", renders=(), masks=False, max_steps=200)
     expert = load_expert("reach", "play")
