@@ -169,7 +169,7 @@ def align(train_set: Dataset, test_set: Dataset) -> tuple[Dataset, Dataset]:
 
 
 def is_sharp(dataset: Dataset, t: np.ndarray) -> np.ndarray:
-    """Which of the frames t alignment has not moved, and so blurred; all, if they are fewer than a quarter."""
+    """Whether each of the frames t is unmoved, since a warp blurs. If under a quarter are, all count as sharp."""
     if not isinstance(dataset, Aligned):
         return np.ones(len(t), bool)
     is_unmoved = np.array([camera.warp is IDENTITY for camera in dataset.cameras])[dataset.episode_of(t)]
