@@ -282,11 +282,13 @@ class Keypoints(nn.Module):
     def describe(self, frames: Tensor, codes: Tensor, rows: Tensor, columns: Tensor) -> Tensor:
         """The CONTEXT of each pixel (B, N, 7 CONTEXT): its colors, both with and without the background."""
         first = self.stride**2 * torch.arange(len(frames), device=frames.device)[:, None]
-        index = ((first + (rows + BORDER) * self.stride + columns + BORDER)[..., None] + self.context).flatten()
-        colors = F.pad(frames, (0, 0) + (BORDER,) * 4).view(-1, 3).index_select(0, index) / 255 - 0.5
-        codes = F.pad(codes, (BORDER,) * 4).flatten().index_select(0, index)
-        foreground = self.saliency.foreground.index_select(0, codes)[:, None]
-        return torch.cat([colors, 2 * colors * foreground, foreground], dim=1).view(*rows.shape, -1)
+        index = self.context[:, None] + (first + (rows + BORDER) * self.stride + columns + BORDER).flatten()
+        # Pixels are the last dimension in memory: with rows of three colors, every operation is several times slower.
+        planes = F.pad(frames.movedim(3, 0), (BORDER,) * 4).flatten(1).expand(len(index), -1, -1)
+        colors = planes.gather(2, index[:, None].expand(-1, 3, -1)).float().div_(255).sub_(0.5)
+        codes = F.pad(codes, (BORDER,) * 4).flatten().index_select(0, index.flatten())
+        foreground = self.saliency.foreground.index_select(0, codes).view_as(index)[:, None]
+        return torch.cat([colors, colors * (2 * foreground), foreground], dim=1).view(-1, *rows.shape).movedim(0, 2)
 
     def attend(self, frames: Tensor) -> tuple[Tensor, Tensor, Tensor]:
         """Attention (B, K, N) over sampled pixels, their positions (B, N, 2) in [-1, 1], and their weights (B, N)."""
@@ -294,8 +296,8 @@ class Keypoints(nn.Module):
         index, weight = self.sample(codes)
         rows, columns = index // self.size, index % self.size
         positions = (torch.stack([columns, rows], dim=2) + 0.5) * 2 / self.size - 1
-        features = torch.cat([self.describe(frames, codes, rows, columns), positions], dim=2)
-        scores = self.score(features.flatten(0, 1)).unflatten(0, index.shape).transpose(1, 2)
+        features = torch.cat([self.describe(frames, codes, rows, columns).movedim(2, 0), positions.movedim(2, 0)])
+        scores = self.score(features.flatten(1).T).unflatten(0, index.shape).transpose(1, 2)
         return (scores + weight.log()[:, None]).softmax(2), positions, weight
 
     def forward(self, frames: Tensor) -> Tensor:

@@ -132,6 +132,9 @@ def as_square(picture: np.ndarray, size: int, how: str) -> np.ndarray:
     """
     if picture.shape[:2] == (size, size):
         return picture
+    top, left = ((side - size) / 2 for side in picture.shape[:2])
+    if how == "crop" and min(top, left) == 0 and (top + left).is_integer():  # nothing to resample
+        return picture[int(top) : int(top) + size, int(left) : int(left) + size]
     image = Image.fromarray(picture * np.uint8(255) if picture.dtype == bool else picture)
     if how == "squash":
         image = image.resize((size, size), Image.Resampling.BICUBIC)

@@ -123,6 +123,16 @@ def test_noisy_video_is_ignored_where_the_agent_never_comes(tmp_path):
     assert not weight[:32, 20:].any()
 
 
+def test_a_pixel_is_described_in_the_order_that_stored_weights_expect():
+    keypoints = keypoint_policy.Keypoints(keypoint_policy.Args(), 16)
+    keypoints.saliency.foreground.uniform_()
+    frames, codes = torch.randint(256, (2, 16, 16, 3), dtype=torch.uint8), torch.randint(99, (2, 16, 16))
+    described = keypoints.describe(frames, codes, torch.tensor([[0, 0], [7, 0]]), torch.tensor([[0, 0], [8, 0]]))
+    for values, (y, x) in zip(described[1, 0].view(-1, 7), keypoint_policy.CONTEXT, strict=True):
+        color, foreground = frames[1, 7 + y, 8 + x] / 255 - 0.5, keypoints.saliency.foreground[codes[1, 7 + y, 8 + x]]
+        torch.testing.assert_close(values, torch.cat([color, 2 * color * foreground, foreground[None]]))
+
+
 def test_objects_get_half_of_the_coverage_however_low_their_weight():
     agent = torch.tensor([[[1, 1], [0, 0]]])
     positions = torch.tensor([[[-0.5, -0.5], [0.5, -0.5], [-0.5, 0.5], [0.5, 0.5]]])

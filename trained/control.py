@@ -69,7 +69,7 @@ class Controller:
         if self._tracker:
             self._tracker.reset()
 
-    @torch.no_grad()
+    @torch.inference_mode()
     def __call__(self, frame: np.ndarray) -> np.ndarray:
         """A frame, uint8 (H, W, 3) of any size, to a value for each of `columns`; objects if some are words."""
         frame = self._prepared(frame).copy()  # a camera may reuse its buffer

@@ -10,10 +10,12 @@ background has led astray. A warp is a 3 by 3 matrix from the frame's coordinate
 
 from __future__ import annotations
 
+import functools
+
 import cv2
 import numpy as np
-
-from common.media import as_square
+import torch
+import torch.nn.functional as F
 
 MIN_MATCH = 0.5
 GOOD_MATCH = 0.75  # ends the search for a warp
@@ -80,9 +82,9 @@ def in_view(warp: np.ndarray, size: int) -> np.ndarray:
     return cv2.warpAffine(np.full((size, size), 255, np.uint8), in_pixels(warp, size), (size, size)) > 200
 
 
-def looked_up(frame: np.ndarray, table: np.ndarray) -> np.ndarray:
-    """table: (256, 1, 3), what each level of each channel becomes."""
-    return cv2.LUT(frame, table.round().clip(0, 255).astype(np.uint8))
+def looked_up(image: np.ndarray, table: np.ndarray) -> np.ndarray:
+    """table: what each level becomes, (256,); or (256, 1, 3), for each channel."""
+    return cv2.LUT(image, table.round().clip(0, 255).astype(np.uint8))
 
 
 def ungained(frame: np.ndarray, gain: np.ndarray) -> np.ndarray:
@@ -90,15 +92,16 @@ def ungained(frame: np.ndarray, gain: np.ndarray) -> np.ndarray:
 
     A clipped value is taken as gray if the pixel's other channels are bright enough for that. Otherwise it stays.
     """
-    is_clipped = (LEVELS >= CLIPPED) & (gain > 1)
-    known = looked_up(frame, np.where(is_clipped, 0, LEVELS / gain))
-    if not is_clipped.any():
-        return known
-    red, green, blue = cv2.split(known)
-    brightest = cv2.merge([cv2.max(cv2.max(red, green), blue)] * 3)
-    least = CLIPPED / gain
-    guess = looked_up(brightest, np.where(LEVELS >= least - NOISE, np.maximum(LEVELS, least), 255))
-    return cv2.max(known, cv2.min(guess, looked_up(frame, np.where(is_clipped, LEVELS, 0))))
+    levels, least = LEVELS[:, 0], CLIPPED / gain
+    is_clipped = (levels >= CLIPPED) & (gain > 1)
+    planes = cv2.split(frame)  # tables for one channel are much faster
+    known = [looked_up(plane, table) for plane, table in zip(planes, np.where(is_clipped, 0, levels / gain).T)]
+    brightest = cv2.max(cv2.max(known[0], known[1]), known[2])
+    guesses, limits = np.where(levels >= least - NOISE, np.maximum(levels, least), 255).T, (levels * is_clipped).T
+    for channel in np.flatnonzero(gain > 1).tolist():
+        guess = cv2.min(looked_up(brightest, guesses[channel]), looked_up(planes[channel], limits[channel]))
+        known[channel] = cv2.max(known[channel], guess)
+    return cv2.merge(known)
 
 
 def is_near(frame: np.ndarray, other: np.ndarray, levels: int) -> np.ndarray:
@@ -107,6 +110,14 @@ def is_near(frame: np.ndarray, other: np.ndarray, levels: int) -> np.ndarray:
 
 def resized(image: np.ndarray, size: int) -> np.ndarray:
     return cv2.resize(image, (size, size), interpolation=cv2.INTER_AREA).astype(np.float32)
+
+
+def reduced(frame: np.ndarray, size: int) -> np.ndarray:
+    """A square frame as an import resizes it, to within one level, and several times faster."""
+    if len(frame) == size:
+        return frame
+    planes = F.interpolate(torch.tensor(frame)[None].permute(0, 3, 1, 2), size, mode="bicubic", antialias=True)
+    return planes[0].permute(1, 2, 0).contiguous().numpy()
 
 
 def interior(region: np.ndarray, size: int) -> np.ndarray:
@@ -130,6 +141,23 @@ def slopes(image: np.ndarray, pixels: np.ndarray) -> np.ndarray:
     """The gradients (N, 6) of an image's channels at flat indices."""
     parts = [cv2.Sobel(image, cv2.CV_32F, dx, 1 - dx, scale=1 / 8).reshape(-1, 3).take(pixels, 0) for dx in (0, 1)]
     return np.hstack(parts)
+
+
+class Coverage:
+    """What a camera with this warp sees of a scene."""
+
+    def __init__(self, scene: Scene, warp: np.ndarray) -> None:
+        self.warp, self.color = warp.copy(), scene.color
+        self.visible = in_view(warp, scene.size).ravel()[scene.pixels]
+
+    @functools.cached_property
+    def is_hidden(self) -> np.ndarray:
+        return ~in_view(self.warp, len(self.color))
+
+    @functools.cached_property
+    def border(self) -> np.ndarray:
+        """The empty scene, filmed and warped back: where it is hidden, it repeats the frame's border."""
+        return warped(warped(self.color, np.linalg.inv(self.warp)), self.warp)
 
 
 class Scene:
@@ -159,19 +187,29 @@ class Scene:
         self.small = small = resized(self.color, self.size)
         self.pixels = np.flatnonzero(interior(self.is_still, self.size))
         self.colors = small.reshape(-1, 3)[self.pixels]
+        # (3, N), with NaN where a color is too dark or too bright to tell a gain
+        self.usual = np.where((self.colors > DARK) & (self.colors < CLIPPED), self.colors, np.nan).T.copy()
         self.slopes = slopes(small, self.pixels)
         self.steepness = np.linalg.norm(self.slopes, axis=1)
         self.edge_weight = (self.steepness - LEAST_EDGE).clip(0, 3 * LEAST_EDGE)
         self.has_edges = self.corners is not None and np.count_nonzero(self.edge_weight) > 0.02 * self.size**2
+        self._coverage = Coverage(self, IDENTITY)
+
+    def coverage(self, warp: np.ndarray) -> Coverage:
+        """The last one is kept, since consecutive frames share their warp."""
+        coverage = self._coverage
+        if not np.array_equal(coverage.warp, warp):
+            coverage = self._coverage = Coverage(self, warp)
+        return coverage
 
     def gain(self, seen: np.ndarray) -> np.ndarray:
         """How much brighter than the scene each channel of a frame from `view` is, (3,)."""
-        gain = np.ones(3, np.float32)
-        for channel, (values, usual) in enumerate(zip(seen.reshape(-1, 3).take(self.pixels, 0).T, self.colors.T)):
-            counts = (usual > DARK) & (usual < CLIPPED) & (values < CLIPPED)
-            if counts.any():
-                gain[channel] = np.sort(values[counts] / usual[counts])[counts.sum() // 2]  # faster than np.median
-        return gain.clip(*GAINS)
+        values = np.ascontiguousarray(seen.reshape(-1, 3).take(self.pixels, 0).T)
+        ratios = np.where(values < CLIPPED, values / self.usual, np.nan)
+        ratios.sort()  # NaN comes last; faster than np.nanmedian
+        counts = np.isfinite(ratios).sum(1)
+        medians = [row[count // 2] if count else 1 for row, count in zip(ratios, counts)]
+        return np.array(medians, np.float32).clip(*GAINS)
 
     def view(self, frame: np.ndarray, warp: np.ndarray) -> np.ndarray:
         return resized(warped(frame, warp), self.size)
@@ -180,14 +218,14 @@ class Scene:
         """The match and the gain. The match is the share of the scene's edges, or of its colors, that are in place."""
         seen = self.view(frame, warp)
         gain = self.gain(seen)
-        seen /= gain
-        visible = in_view(warp, self.size).ravel()[self.pixels]
-        expected = np.minimum(self.small, 255 / gain)  # what clipping leaves of the scene
-        difference = (seen - expected).reshape(-1, 3).take(self.pixels, 0)
-        match = share(in_all_channels(np.abs(difference) < OTHER_COLOR), visible)
+        visible = self.coverage(warp).visible
+        gains = np.tile(gain, (self.size, 1))  # a whole row broadcasts faster than a pixel
+        difference = seen / gains - np.minimum(self.small, 255 / gains)  # from what clipping leaves of the scene
+        match = share(in_all_channels(np.abs(difference.reshape(-1, 3).take(self.pixels, 0)) < OTHER_COLOR), visible)
         if edges and self.has_edges:
-            error = np.linalg.norm(slopes(seen - expected, self.pixels), axis=1) / (self.steepness + 1e-6)
-            match = min(match, share((1 - error**2).clip(0), self.edge_weight * visible))
+            steps = slopes(difference, self.pixels)
+            error = np.einsum("ij,ij->i", steps, steps) / (self.steepness + 1e-6) ** 2
+            match = min(match, share((1 - error).clip(0), self.edge_weight * visible))
         return match, gain
 
     def refine(self, frame: np.ndarray, warp: np.ndarray) -> np.ndarray:
@@ -228,15 +266,15 @@ class Scene:
         """
         size = len(self.color)
         seen = warped(frame, warp, cv2.INTER_NEAREST if self.is_exact else cv2.INTER_CUBIC)
-        aligned = as_square(ungained(seen, gain), size, "squash").copy()
+        aligned = reduced(ungained(seen, gain), size)
         # Resampling moves the scene's edges a little, and a gain clips its colors. Neither must look like an object.
-        clips = self.color >= (CLIPPED / gain).clip(0, 255).astype(np.uint8)
+        clips = self.color >= np.tile((CLIPPED / gain).clip(0, 255).astype(np.uint8), (size, 1))
         is_scene = in_all_channels((aligned >= self.low) & ((aligned <= self.high) | clips))
         if warp is not IDENTITY:  # out of view is the scene, but an arm that crosses the border continues there
-            border = warped(warped(self.color, np.linalg.inv(warp)), warp)
-            differs = ~is_near(aligned, border, 2 * OTHER_COLOR)
+            coverage = self.coverage(warp)
+            differs = ~is_near(aligned, coverage.border, 2 * OTHER_COLOR)
             is_arm = cv2.morphologyEx(differs.astype(np.uint8), cv2.MORPH_OPEN, NEIGHBORS, iterations=2)  # not an edge
-            is_scene |= ~in_view(warp, size) & (is_arm == 0)
+            is_scene |= coverage.is_hidden & (is_arm == 0)
         is_scene &= self.is_still
         if self.is_exact:
             is_scene |= is_near(aligned, self.color, ROUNDING)
@@ -294,4 +332,4 @@ class Tracker:
         self.has_changed = self.match >= MIN_MATCH and not self.scene.is_unchanged(frame, self.warp, gain)
         if self.has_changed:
             return self.scene.align(frame, self.warp, gain)
-        return as_square(frame, len(self.scene.color), "squash")
+        return reduced(frame, len(self.scene.color))

@@ -4,10 +4,11 @@ import cv2
 import desk
 import numpy as np
 import pytest
+from PIL import Image, ImageOps
 
 from benchmarks.changes import KINDS, Change
 from common.media import as_square
-from common.robot.scene import MIN_MATCH, Scene, Tracker, distance, is_near
+from common.robot.scene import MIN_MATCH, Scene, Tracker, camera_move, distance, is_near, reduced, warped
 
 ON_DESK = desk.ROWS >= desk.HORIZON
 RED = np.uint8([175, 30, 20])  # of the disk
@@ -139,3 +140,26 @@ def test_an_arm_that_crosses_the_border_continues_where_the_camera_no_longer_loo
     aligned = Tracker(Scene(color, np.ones_like(ON_DESK)))(seen)
     assert np.abs(aligned.astype(int) - frame)[:3].mean() < 8
     assert (aligned[0, 26:34, 2] > 240).all()
+
+
+@pytest.mark.parametrize("side", [64, 120, 128, 200])
+def test_frames_are_reduced_as_an_import_reduces_them(side):
+    frame = np.random.default_rng(0).integers(256, size=(side, side, 3), dtype=np.uint8)
+    assert np.abs(reduced(frame, 64).astype(int) - as_square(frame, 64, "squash")).max() <= 1
+
+
+@pytest.mark.parametrize("shape", [(64, 80), (64, 81), (90, 64), (32, 64), (96, 128)])
+def test_cropping_gives_pillows_pixels_with_or_without_resampling(shape):
+    frame = np.random.default_rng(0).integers(256, size=(*shape, 3), dtype=np.uint8)
+    expected = ImageOps.fit(Image.fromarray(frame), (64, 64), Image.Resampling.BICUBIC)
+    np.testing.assert_array_equal(as_square(frame, 64, "crop"), expected)
+
+
+def test_an_earlier_warp_leaves_no_trace_in_the_scene():
+    color, gain = desk.surface(), np.ones(3, np.float32)
+    used = Scene(color, np.ones_like(ON_DESK))
+    for shift in (0.08, -0.08):
+        warp = camera_move(np.array([shift, shift]), 0, 1)
+        seen = warped(color, np.linalg.inv(warp))
+        assert used.compare(seen, warp)[0] == Scene(color, np.ones_like(ON_DESK)).compare(seen, warp)[0]
+        assert is_near(used.align(seen, warp, gain), color, 8).mean() > 0.98
