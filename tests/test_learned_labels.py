@@ -68,6 +68,7 @@ def test_stored_actions_keep_their_code():
     np.testing.assert_array_equal(inferred(learned), before)
 
 
+@pytest.mark.slow
 def test_a_policy_from_videos_without_any_action_and_play(capsys):
     true = flying.write(Path("data/task"), train=8)
     flying.write(PLAY, train=24, labelled=24, seed=1)
@@ -99,6 +100,7 @@ def test_fingers_are_learned_from_play_where_the_parts_miss_them(monkeypatch):
     assert np.nanmean(np.abs(actions - true)[:, 3] / 2) < 0.03
 
 
+@pytest.mark.slow
 def test_borrowed_labels_are_converted_and_help_beside_the_datasets_own():
     true = flying.write(Path("data/task"), labelled=4)
     columns = [Column("grip", "switch"), Column("dy", low=-3, high=1), Column("dx", low=-1, high=2), Column("dz")]

@@ -82,9 +82,9 @@ def in_view(warp: np.ndarray, size: int) -> np.ndarray:
     return cv2.warpAffine(np.full((size, size), 255, np.uint8), in_pixels(warp, size), (size, size)) > 200
 
 
-def looked_up(image: np.ndarray, table: np.ndarray) -> np.ndarray:
+def looked_up(frame: np.ndarray, table: np.ndarray) -> np.ndarray:
     """table: what each level becomes, (256,); or (256, 1, 3), for each channel."""
-    return cv2.LUT(image, table.round().clip(0, 255).astype(np.uint8))
+    return cv2.LUT(frame, table.round().clip(0, 255).astype(np.uint8))
 
 
 def ungained(frame: np.ndarray, gain: np.ndarray) -> np.ndarray:

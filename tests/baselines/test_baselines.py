@@ -74,6 +74,7 @@ def test_the_idm_sees_the_next_frame_and_the_policy_does_not(tmp_path):
     assert result["policy-800"]["open_loop"] > 0.8
 
 
+@pytest.mark.slow
 def test_cloning_learns_an_action_that_follows_from_the_pose(tmp_path):
     data_dir = planted.write(tmp_path / "data", train=40, test=4, size=16, plain=True)
     for path in data_dir.glob("planted/*/*.h5"):

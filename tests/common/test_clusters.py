@@ -63,6 +63,7 @@ def whole_job(folder: Path, shards: int) -> None:
     assert np.load(run / "latents/planted/train.npz")["z"].shape == (8 * shards, 4)
 
 
+@pytest.mark.slow
 def test_more_shards_than_open_files(tmp_path):
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     gc.collect()

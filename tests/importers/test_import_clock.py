@@ -169,6 +169,7 @@ def clock_columns(milliseconds, rng):
     )
 
 
+@pytest.mark.slow
 def test_a_log_in_random_forms_gives_the_same_actions(tmp_path):
     milliseconds = np.arange(0, 2000, 20)
     values = {"x": position(milliseconds / 1000).round(4), "Öffnung": position(milliseconds / 700).round(4)}

@@ -278,6 +278,7 @@ import_data.main(tyro.cli(import_data.Videos | import_data.Lerobot, args={words}
 
 
 @pytest.mark.parametrize("changes", [{}, {"predict_mask": 1.0, "latent_tanh": True, "fdm_reduction": 2}])
+@pytest.mark.slow
 def test_latent_actions_are_exported(data_dir: Path, tmp_path: Path, changes: dict[str, Any]) -> None:
     """They belong to the episodes and frames that are said: a linear map from them has the error of the run's own."""
     args = replace(masklam.defaults("planted", quick=True), data_dir=data_dir, runs_dir=tmp_path, variant="test")

@@ -103,6 +103,7 @@ def test_episodes_side_by_side_get_the_masks_of_the_package(package, checkpoint,
     assert not (wrong & certain.numpy()).any() and certain.float().mean() > 0.99
 
 
+@pytest.mark.slow
 def test_the_trackers_memory_does_not_grow_with_the_episode(checkpoint):
     tracker = sam.Tracker(sam.load_predictor(checkpoint, SIZE, CPU), np.array([BOX]), SIZE, 20)
     memory = []
