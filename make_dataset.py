@@ -18,6 +18,7 @@ import shutil
 import sys
 import time
 import zlib
+from collections.abc import Iterator
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -26,7 +27,7 @@ import gymnasium
 import numpy as np
 import tyro
 
-from common.cli import UserError, env_and_presets, in_processes, keep_settings, write_arrays
+from common.cli import UserError, env_and_presets, in_processes, keep_settings, read_json, write_arrays
 from common.installation import python_command
 from common.sim.distractors import DistractorConfig
 from common.sim.envs import make_env
@@ -38,6 +39,9 @@ from common.tasks import get_task, is_meta_world
 SPLITS = ("train", "test")
 Render = Literal["clean", "distractor", "both"]
 TIMED_STEPS = 5
+# With noise the demonstrator stumbles, and shows how to recover. Correlated noise also shows in the next frames.
+LAPTOP_NOISE: dict[str, Any] = {"action_noise": 0.2, "noise_correlation": 0.0}
+CHEETAH_NOISE: dict[str, Any] = {"action_noise": 0.15, "noise_correlation": 0.8}
 
 
 @dataclass(frozen=True)
@@ -86,12 +90,16 @@ class Args:
     """another seed gives other episodes; the clips of each split stay the same"""
     laptop: bool = False
     """the data of the method scripts' --laptop: noisy demonstrations, antialiased, with many synthetic backgrounds"""
+    noise_correlation: float = 0.0
+    """correlation of --action-noise between consecutive steps, from 0 to below 1"""
 
     def __post_init__(self) -> None:
         if self.seed < 0:
             raise UserError(f"--seed {self.seed} is negative; give 0 or more")
         if not 0 <= self.action_noise < math.inf:
             raise UserError(f"--action-noise {self.action_noise} is not a standard deviation; give 0 or more")
+        if not 0 <= self.noise_correlation < 1:
+            raise UserError(f"--noise-correlation {self.noise_correlation}: give at least 0 and less than 1")
         if "both" in self.renders:
             object.__setattr__(self, "renders", ("clean", "distractor"))
 
@@ -111,9 +119,9 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
             quality="smooth",  # edges tell the joint angles to less than a pixel
             backgrounds="synthetic",
             num_videos=64,
-            action_noise=0.2,  # the demonstrator stumbles, and shows how to recover
             quick=False,
             laptop=True,
+            **(CHEETAH_NOISE if env == "cheetah-run" else LAPTOP_NOISE),
         )
     if quick:
         return Args(
@@ -139,6 +147,27 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     )
 
 
+def keep_noise(args: Args) -> Args:
+    """The arguments; but a --laptop cheetah that was begun with uncorrelated noise resumes with that noise."""
+    meta = args.data_dir / args.env / "meta.json"
+    if not (args.laptop and args.env == "cheetah-run" and meta.exists()) or "noise_correlation" in read_json(meta):
+        return args
+    begun = {name: read_json(meta).get(name, 0.0) for name in CHEETAH_NOISE}
+    kept = replace(args, **{name: begun[name] for name in begun if getattr(args, name) == CHEETAH_NOISE[name]})
+    if kept != args and kept.action_noise:
+        print(f"{meta.parent} keeps its uncorrelated action noise; for the preset's, take another --data-dir")
+    return kept
+
+
+def correlated_noise(seed: int, deviation: float, correlation: float, size: int) -> Iterator[np.ndarray]:
+    """An endless Gaussian AR(1) process: every step has the standard deviation `deviation`."""
+    generator = np.random.default_rng([seed, 0xAC7])  # apart from the environment's random numbers
+    noise = generator.normal(0, deviation, size)
+    while True:
+        yield noise
+        noise = correlation * noise + math.sqrt(1 - correlation**2) * generator.normal(0, deviation, size)
+
+
 @functools.cache
 def make_player(args: Args, split: str) -> tuple[gymnasium.Env, Expert]:
     """The environment and the expert; a worker keeps them from one file to the next."""
@@ -161,7 +190,9 @@ def make_player(args: Args, split: str) -> tuple[gymnasium.Env, Expert]:
     return env, load_expert(args.env, args.expert, args.expert_dir)
 
 
-def play(env: gymnasium.Env, expert: Expert, seed: int, action_noise: float = 0.0) -> dict[str, np.ndarray]:
+def play(
+    env: gymnasium.Env, expert: Expert, seed: int, action_noise: float = 0.0, noise_correlation: float = 0.0
+) -> dict[str, np.ndarray]:
     """An episode of L steps as arrays (L + 1, ...): a row is a frame and the step from it, the last one has none.
 
     And the number of the clip behind it, `background` (1,); -1 without a distractor render.
@@ -169,14 +200,13 @@ def play(env: gymnasium.Env, expert: Expert, seed: int, action_noise: float = 0.
     observation, info = env.reset(seed=seed)
     if isinstance(expert, RandomPlay):
         expert.reset(seed)
-    noise = np.random.default_rng([seed, 0xAC7])  # apart from the environment's random numbers
+    noise = correlated_noise(seed, action_noise, noise_correlation, env.action_space.shape[0])
     rows: list[dict[str, Any]] = []
     ended = False
     while not ended:
         action = expert(observation["state"])
         if action_noise:  # clipped first too, or an action far beyond its limit would hide the noise
-            noisy = action.clip(-1, 1) + noise.normal(0, action_noise, action.shape)
-            action = noisy.clip(-1, 1).astype(np.float32)
+            action = (action.clip(-1, 1) + next(noise)).clip(-1, 1).astype(np.float32)
         following, reward, terminated, truncated, _ = env.step(action)
         rows.append(observation | {"action": action, "reward": np.float32(reward), "success": terminated})
         observation, ended = following, terminated or truncated
@@ -200,7 +230,7 @@ def make_shard(args: Args, split: str, path: Path, wanted: int) -> None:
         key += [args.seed] if args.seed else []  # seed 0 gives the episodes of datasets that record no seed
         # 64 bits: with 32, one set in a hundred would have an episode twice.
         seed = int(np.random.SeedSequence(key).generate_state(1, np.uint64)[0])
-        episodes.append(play(env, expert, seed, args.action_noise))
+        episodes.append(play(env, expert, seed, args.action_noise, args.noise_correlation))
         starts.append(starts[-1] + len(episodes[-1]["action"]))
     # `pop` frees each episode's part as soon as it is copied.
     arrays = {name: np.concatenate([episode.pop(name) for episode in episodes]) for name in sorted(episodes[0])}
@@ -225,7 +255,7 @@ def main(args: Args) -> None:
     from common.data import Dataset
     from common.pictures import contact_sheet
 
-    folder = args.data_dir / args.env
+    args, folder = keep_noise(args), args.data_dir / args.env
     if not (folder / "meta.json").exists() and any(folder.glob("*/*.h5")):
         raise UserError(
             f"{folder} holds files of an earlier version; take another --data-dir, or convert them: "
@@ -262,7 +292,7 @@ def main(args: Args) -> None:
 
     settings = {name: value for name, value in asdict(args).items() if name not in ("data_dir", "workers")}
     settings |= {"action_dim": get_task(args.env).action_dim, "shards": shards, "clips": clips}
-    for name in ("action_noise", "seed", "laptop"):
+    for name in ("action_noise", "noise_correlation", "seed", "laptop"):
         if not settings[name]:  # runs and tables compare meta.json, also with datasets from before these flags
             del settings[name]
     advice = f"Repeat them to go on, take another --data-dir, or delete {folder}."
