@@ -102,6 +102,8 @@ class Args:
             raise UserError(f"--noise-correlation {self.noise_correlation}: give at least 0 and less than 1")
         if "both" in self.renders:
             object.__setattr__(self, "renders", ("clean", "distractor"))
+        if not self.action_noise:  # whatever a preset says
+            object.__setattr__(self, "noise_correlation", 0.0)
 
 
 def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
@@ -159,7 +161,7 @@ def keep_noise(args: Args) -> Args:
     return kept
 
 
-def correlated_noise(seed: int, deviation: float, correlation: float, size: int) -> Iterator[np.ndarray]:
+def ar1_noise(seed: int, deviation: float, correlation: float, size: int) -> Iterator[np.ndarray]:
     """An endless Gaussian AR(1) process: every step has the standard deviation `deviation`."""
     generator = np.random.default_rng([seed, 0xAC7])  # apart from the environment's random numbers
     noise = generator.normal(0, deviation, size)
@@ -200,7 +202,7 @@ def play(
     observation, info = env.reset(seed=seed)
     if isinstance(expert, RandomPlay):
         expert.reset(seed)
-    noise = correlated_noise(seed, action_noise, noise_correlation, env.action_space.shape[0])
+    noise = ar1_noise(seed, action_noise, noise_correlation, env.action_space.shape[0])
     rows: list[dict[str, Any]] = []
     ended = False
     while not ended:

@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 import time
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -16,7 +17,7 @@ import pytest
 import tyro
 
 import make_dataset
-from common.cli import UserError
+from common.cli import UserError, read_json
 from common.data import Dataset, open_arrays
 from common.evaluation import normalised
 from common.sim.distractors import DistractorConfig, load_clips
@@ -124,6 +125,8 @@ def test_bytes_follow_from_the_arguments(data_dir, tmp_path):
         (DCS, ("--expert", "laom", "--expert-dir", ROOT), "has no walker-run-expert/checkpoint.pt, the laom expert"),
         (DCS, ("--action-noise", 0.2), r"action_noise was 0\.0, is 0\.2"),
         (DCS, ("--action-noise", -1), "is not a standard deviation"),
+        (DCS, ("--noise-correlation", 1), "give at least 0 and less than 1"),
+        (DCS, ("--noise-correlation", "nan"), "give at least 0 and less than 1"),
         (DCS, ("--camera-scale", 0.2), r"begun with other settings: camera_scale was 0\.0, is 0\.2"),
     ],
 )
@@ -186,6 +189,50 @@ def test_noisy_actions_are_stored_as_executed(tmp_path):
     env.reset(seed=1)
     replayed = [env.step(action)[0]["state"] for action in episode["action"][:-1]]
     np.testing.assert_array_equal(replayed, episode["state"][1:])
+
+
+@pytest.mark.parametrize("correlation", [0.0, 0.8])
+def test_the_noise_has_its_deviation_and_correlation(tmp_path, monkeypatch, correlation):
+    monkeypatch.setattr(make_dataset, "make_player", lambda *_: (make_env(DCS, renders=()), lambda _: np.zeros(6)))
+    path = tmp_path / "00000.h5"
+    args = arguments(tmp_path, DCS, "--action-noise", 0.2, "--noise-correlation", correlation)
+    make_dataset.make_shard(args, "train", path, 1000)
+    noise = open_arrays(path)["action"][:-1]
+    assert noise.std() == pytest.approx(0.2, rel=0.1)
+    assert np.corrcoef(noise[:-1].ravel(), noise[1:].ravel())[0, 1] == pytest.approx(correlation, abs=0.05)
+
+
+def test_uncorrelated_noise_is_that_of_released_datasets():
+    released = np.random.default_rng([5, 0xAC7]).normal(0, 0.2, (10, 6))
+    np.testing.assert_array_equal(list(itertools.islice(make_dataset.ar1_noise(5, 0.2, 0.0, 6), 10)), released)
+
+
+@pytest.mark.parametrize(
+    ("noise", "recorded"),
+    [
+        ({}, {"action_noise": 0.15, "noise_correlation": 0.8}),
+        ({"action_noise": 0.2, "noise_correlation": 0.0}, {"action_noise": 0.2}),  # the preset up to 0.9.1
+    ],
+)
+def test_a_laptop_cheetah_resumes_with_the_noise_that_it_began_with(tmp_path, monkeypatch, noise, recorded):
+    monkeypatch.setattr(make_dataset, "in_processes", lambda work, jobs, *_: [work(*job) for job in jobs])
+    sizes = {"train_transitions": 5, "test_transitions": 5, "episode_length": 5, "num_videos": 1, "image_size": 16}
+    args = replace(make_dataset.defaults("cheetah-run", False, laptop=True), data_dir=tmp_path, **sizes)
+    make_dataset.main(replace(args, **noise))
+    folder = tmp_path / "cheetah-run"
+    assert {name: value for name, value in read_json(folder / "meta.json").items() if "noise" in name} == recorded
+    before = contents(folder)
+    (folder / "train" / "00000.h5").unlink()
+    make_dataset.main(args)
+    assert contents(folder) == before
+    with pytest.raises(UserError, match=r"noise_correlation was 0\.[08], is 0\.5"):
+        make_dataset.main(replace(args, noise_correlation=0.5))
+
+
+def test_a_correlation_without_noise_is_no_setting(data_dir):
+    before = (data_dir / DCS / "meta.json").read_text()
+    make_dataset.main(arguments(data_dir, DCS, "--noise-correlation", 0.8))  # as --laptop --action-noise 0 has it
+    assert (data_dir / DCS / "meta.json").read_text() == before
 
 
 def test_another_seed_gives_other_episodes(data_dir, tmp_path):
