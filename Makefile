@@ -34,7 +34,7 @@ $(INSTALLED): requirements.txt requirements-sam.txt
 	SAM2_BUILD_CUDA=0 $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-build-isolation -r requirements-sam.txt
 	touch $@
 
-# The minutes are estimates for two cores, and add up to those of benchmarks/results/quickstart_cpu.json.
+# The minutes are estimates for two idle cores; benchmarks/results/quickstart_cpu.json has a measurement.
 quickstart: $(INSTALLED)
 ifeq ($(MASKS),sam)
 	@$(BIN)/python -c 'from segmentation.weights import download; download("without SAM, run: make quickstart MASKS=gt")'
