@@ -39,7 +39,7 @@ from common.tasks import get_task, is_meta_world
 SPLITS = ("train", "test")
 Render = Literal["clean", "distractor", "both"]
 TIMED_STEPS = 5
-# With noise the demonstrator stumbles, and shows how to recover. Correlated noise also shows in the next frames.
+# With noise the demonstrator stumbles, and shows how to recover. Correlated noise moves the joints farther.
 LAPTOP_NOISE: dict[str, Any] = {"action_noise": 0.2, "noise_correlation": 0.0}
 CHEETAH_NOISE: dict[str, Any] = {"action_noise": 0.15, "noise_correlation": 0.8}
 
