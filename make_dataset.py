@@ -42,6 +42,7 @@ TIMED_STEPS = 5
 # With noise the demonstrator stumbles, and shows how to recover. Correlated noise moves the joints farther.
 LAPTOP_NOISE: dict[str, Any] = {"action_noise": 0.2, "noise_correlation": 0.0}
 CHEETAH_NOISE: dict[str, Any] = {"action_noise": 0.15, "noise_correlation": 0.8}
+LAPTOP_TRANSITIONS, CHEETAH_TRANSITIONS = 200_000, 400_000
 
 
 @dataclass(frozen=True)
@@ -113,7 +114,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     if laptop:
         return replace(
             defaults(env, quick=True),
-            train_transitions=200_000,
+            train_transitions=CHEETAH_TRANSITIONS if env == "cheetah-run" else LAPTOP_TRANSITIONS,
             test_transitions=10_000,
             shard_transitions=5000,
             episode_length=task.max_steps,
@@ -159,6 +160,16 @@ def keep_noise(args: Args) -> Args:
     if kept != args and kept.action_noise:
         print(f"{meta.parent} keeps its uncorrelated action noise; for the preset's, take another --data-dir")
     return kept
+
+
+def keep_size(args: Args) -> Args:
+    """The arguments; but a --laptop cheetah that was begun with the size of the other tasks resumes with that size."""
+    meta = args.data_dir / args.env / "meta.json"
+    is_preset = args.laptop and args.env == "cheetah-run" and args.train_transitions == CHEETAH_TRANSITIONS
+    if not (is_preset and meta.exists()) or read_json(meta).get("train_transitions") != LAPTOP_TRANSITIONS:
+        return args
+    print(f"{meta.parent} keeps its {LAPTOP_TRANSITIONS:,} transitions; for the preset's, take another --data-dir")
+    return replace(args, train_transitions=LAPTOP_TRANSITIONS)
 
 
 def ar1_noise(seed: int, deviation: float, correlation: float, size: int) -> Iterator[np.ndarray]:
@@ -257,7 +268,7 @@ def main(args: Args) -> None:
     from common.data import Dataset
     from common.pictures import contact_sheet
 
-    args, folder = keep_noise(args), args.data_dir / args.env
+    args, folder = keep_size(keep_noise(args)), args.data_dir / args.env
     if not (folder / "meta.json").exists() and any(folder.glob("*/*.h5")):
         raise UserError(
             f"{folder} holds files of an earlier version; take another --data-dir, or convert them: "

@@ -107,7 +107,7 @@ QUICK = {
 }
 QUICK_DMW = {"policy_updates": 200, "eval_steps": 250}
 LAPTOP = {"encoder": "patch", "history": 8, "cpu_bfloat16": True, "batch_size": 64, "num_labels": (20_000,)}
-LAPTOP |= {"policy_scale": 2, "policy_batch_size": 128, "policy_updates": 30_000, "policy_lr": 3e-3}
+LAPTOP |= {"policy_scale": 2, "policy_batch_size": 128, "policy_updates": 48_000, "policy_lr": 3e-3}
 LAPTOP |= {"weight_decay": 0.05, "log_every": 500, "checkpoint_minutes": 1}
 LAPTOP |= {"eval_episodes": 20, "eval_envs": 10}
 

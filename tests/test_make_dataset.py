@@ -229,6 +229,24 @@ def test_a_laptop_cheetah_resumes_with_the_noise_that_it_began_with(tmp_path, mo
         make_dataset.main(replace(args, noise_correlation=0.5))
 
 
+def test_a_laptop_cheetah_resumes_with_the_size_that_it_began_with(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(make_dataset, "in_processes", lambda work, jobs, *_: [work(*job) for job in jobs])
+    monkeypatch.setattr(make_dataset, "LAPTOP_TRANSITIONS", 5)
+    monkeypatch.setattr(make_dataset, "CHEETAH_TRANSITIONS", 10)
+    sizes = {"test_transitions": 5, "episode_length": 5, "num_videos": 1, "image_size": 16}
+    args = replace(make_dataset.defaults("cheetah-run", False, laptop=True), data_dir=tmp_path, **sizes)
+    assert args.train_transitions == 10
+    make_dataset.main(replace(args, train_transitions=5))
+    folder = tmp_path / "cheetah-run"
+    before = contents(folder)
+    (folder / "train" / "00000.h5").unlink()
+    make_dataset.main(args)
+    assert contents(folder) == before
+    assert "keeps its 5 transitions" in capsys.readouterr().out
+    with pytest.raises(UserError, match="train_transitions was 5, is 15"):
+        make_dataset.main(replace(args, train_transitions=15))
+
+
 def test_a_correlation_without_noise_is_no_setting(data_dir):
     before = (data_dir / DCS / "meta.json").read_text()
     make_dataset.main(arguments(data_dir, DCS, "--noise-correlation", 0.8))  # as --laptop --action-noise 0 has it
