@@ -5,8 +5,8 @@
 
 Stage 1: keypoints of a single frame learn to predict where the agent is and will be, for which they must find the
 object and the goal. Runs with the same dataset, masks and seed share them. Stage 2: an MLP on the keypoints clones the
-actions of label_actions.py. The policy needs no masks. It assumes a fixed camera: recordings are first aligned with
-one scene, and their pauses are left out.
+actions of label_actions.py, and learns to return to their path. The policy needs no masks. It assumes a fixed camera:
+recordings are first aligned with one scene, and their pauses are left out.
 
 Controls: --actions true clones all true actions, and --labelled-only the labelled episodes alone.
 """
@@ -87,11 +87,15 @@ class Args:
     """policy: standard deviation of the noise on the standardized keypoints in training"""
     policy_jitter: float = field(default=2.0, kw_only=True)
     """policy: further noise in training, as a multiple of the keypoints' own jitter in other frames"""
+    policy_whitening: bool = field(default=True, kw_only=True)
+    """policy: decorrelate the keypoints, whose small differences tell depth and contact"""
+    policy_correction: float = field(default=0.4, kw_only=True)
+    """policy: the agent's keypoints are moved aside in training, and the action undoes this share of it; 0: never"""
     policy_max_length: float | None = field(default=1.1, kw_only=True)
     """policy: episodes that are longer than this multiple of the median are cloned only at their ends; None: all"""
     policy_switch_delay: int = 2
     """policy: steps by which two-valued actions are delayed, since a gripper that closes early misses its object"""
-    policy_updates: int = 4000
+    policy_updates: int = 10_000
     """policy: updates"""
     policy_batch_size: int = 128
     """policy: transitions in one update"""
@@ -135,6 +139,8 @@ class Args:
     stages: ClassVar[str] = "all"
 
     def __post_init__(self) -> None:
+        if not 0 <= self.policy_correction <= 1:
+            raise UserError(f"--policy-correction {self.policy_correction}: must be from 0 to 1")
         for name, value in vars(self).items():
             least = 0 if name.endswith(("seed", "delay")) else 2 if name.endswith("batch_size") else 1
             if self.__annotations__[name].startswith("int") and value is not None and value < least:
@@ -319,10 +325,24 @@ class Policy(nn.Module):
         self.keypoints = Keypoints(args, size)
         self.mean = nn.Buffer(torch.zeros(2 * args.keypoints_count))
         self.std = nn.Buffer(torch.ones(2 * args.keypoints_count))
+        self.whitening = nn.Buffer(torch.eye(2 * args.keypoints_count))
         self.head = mlp(2 * args.keypoints_count, 256, action_dim)
 
+    def _load_from_state_dict(self, state: dict[str, Any], prefix: str, *rest: Any) -> None:
+        state.setdefault(f"{prefix}whitening", torch.eye(len(self.mean)))  # weights from before 0.12.0 have none
+        super()._load_from_state_dict(state, prefix, *rest)
+
+    def fit_inputs(self, points: Tensor, whiten: bool) -> None:
+        """Takes the statistics of keypoints (N, 2 K). Whitening is damped, since the weakest directions are jitter."""
+        mean, std = points.mean(0), points.std(0) + 0.01
+        self.mean.copy_(mean)
+        self.std.copy_(std)
+        if whiten:
+            variances, axes = torch.linalg.eigh(((points - mean) / std).T.cov())
+            self.whitening.copy_(axes * (variances + 0.05).rsqrt() @ axes.T)
+
     def act(self, points: Tensor) -> Tensor:
-        return self.head((points - self.mean) / self.std)
+        return self.head((points - self.mean) / self.std @ self.whitening)
 
     def forward(self, frames: Tensor) -> Tensor:
         with torch.autocast(frames.device.type, enabled=False):  # bfloat16 would round keypoints to half a pixel
@@ -422,6 +442,74 @@ def jitter(points: Tensor, dataset: Dataset, count: int) -> Tensor:
     t = dataset.transitions[torch.randint(len(dataset.transitions), (count,)).numpy()]
     before, now, after = points[pose.shifted(dataset, t, (-2, 0, 2))].unbind(1)
     return now - (before + after) / 2
+
+
+def velocity_dimensions(dataset: Dataset, points: Tensor, actions: np.ndarray, t: np.ndarray) -> Tensor:
+    """Which dimensions of the transitions' actions are velocities or displacements, bool (A,).
+
+    The keypoints' motion over a few steps tells the sum of those, but the change of a target position.
+    """
+    frames = pose.shifted(dataset, t[:: -(-len(t) // 20_000)], range(5))
+    frames = frames[np.isin(frames, t).all(1)]
+    if len(frames) < 2 * points.shape[1]:
+        return torch.zeros(actions.shape[1], dtype=torch.bool)
+    motion = (points[frames[:, -1]] - points[frames[:, 0]]).double().numpy()
+
+    def explained(target: np.ndarray) -> np.ndarray:
+        fitted = Ridge(1e-3 * np.square(motion).sum(0).mean() + 1e-9).fit(motion, target).predict(motion)
+        return fitted.reshape(target.shape).var(0) / (target.var(0) + 1e-6)
+
+    window = actions[frames].astype(np.float64)
+    is_velocity = explained(window[:, :-1].sum(1)) > explained(window[:, -1] - window[:, 0]).clip(min=0.2)
+    is_velocity[[*labels.switches(dataset, actions[t])]] = False
+    return torch.from_numpy(is_velocity)
+
+
+class Corrections(nn.Module):
+    """Examples of a return to the demonstrations, which never leave their path and so do not show one.
+
+    A small network learns the Jacobian from actions to the keypoints' motion. With it, a random action across the
+    demonstrated one moves the agent's keypoints, and a share of that action is subtracted from the label.
+    """
+
+    UPDATES = 1500
+    STEPS = 3  # the largest offsets are about so many usual actions
+
+    def __init__(self, points: Tensor, actions: Tensor, t: Tensor, is_velocity: Tensor) -> None:
+        super().__init__()
+        self.mean, self.std = points.mean(0), points.std(0) + 0.01
+        self.spread = actions[t].std(0) * is_velocity
+        self.step = (points[t + 1] - points[t]).abs().mean() + 1e-9
+        self.constant = nn.Parameter(torch.zeros(actions.shape[1], points.shape[1]))
+        self.hidden, self.output = nn.Linear(points.shape[1], 64), nn.Linear(64, self.constant.numel(), bias=False)
+        nn.init.zeros_(self.output.weight)
+
+        # A pose has only one demonstrated action, so decay and noise keep the Jacobian close to a constant.
+        layers = {"params": [*self.hidden.parameters(), *self.output.parameters()], "lr": 3e-3, "weight_decay": 1}
+        optimizer = torch.optim.AdamW([layers, {"params": [self.constant], "lr": 0.03}], weight_decay=0, fused=True)
+        schedule = torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, self.UPDATES)
+        for _ in range(self.UPDATES):
+            some = t[torch.randint(len(t), (128,))]
+            motion = self.motion(points[some], actions[some] * is_velocity)
+            optimizer.zero_grad()
+            # With an absolute error, an object that rests most of the time does not follow the action.
+            (F.l1_loss(motion, points[some + 1] - points[some]) / self.step).backward()
+            optimizer.step()
+            schedule.step()
+
+    def motion(self, points: Tensor, actions: Tensor) -> Tensor:
+        """How actions (B, A) move keypoints (B, 2 K)."""
+        x = (points - self.mean) / self.std + 0.3 * torch.randn_like(points)
+        jacobian = self.constant + self.output(self.hidden(x).relu()).unflatten(1, self.constant.shape)
+        return self.step * (actions[:, None] @ jacobian)[:, 0]
+
+    @torch.no_grad()
+    def forward(self, points: Tensor, actions: Tensor, share: float) -> tuple[Tensor, Tensor]:
+        """Keypoints beside the demonstrated ones, and the actions that lead back."""
+        aside = self.STEPS * self.spread * torch.randn_like(actions) * torch.rand(len(actions), 1)
+        ahead = F.normalize(actions * (self.spread > 0), dim=1)
+        aside -= (aside * ahead).sum(1, keepdim=True) * ahead  # being early or late needs no correction
+        return points + self.motion(points, aside), (actions - share * aside).clamp(-1, 1)
 
 
 def without_detours(
@@ -667,17 +755,26 @@ def main(args: Args) -> None:
 
     # Stage 2: behavior cloning on the keypoints; then the policy acts on held-out backgrounds.
     cloned = choose_cloned(args, train_set, actions, labelled, is_paused)
+    known = labelled if args.labelled_only else np.flatnonzero(np.isfinite(actions).all(1))
     earlier = pose.shifted(train_set, cloned, [-args.policy_switch_delay])[:, 0]
     actions = actions.copy()
     for dimension in labels.switches(train_set, actions[cloned]):
         actions[cloned, dimension] = actions[earlier, dimension]
 
-    def load(t: np.ndarray) -> Batch:
-        noise = args.policy_jitter * jitter(points, train_set, len(t))
-        return {"points": points[t] + noise, "action": torch.from_numpy(actions[t])}
+    corrections = None
+    if args.policy_correction:
+        is_velocity = velocity_dimensions(train_set, points, actions, known)
+        print(f"Teaching corrections in {is_velocity.sum()} of {len(is_velocity)} action dimensions", flush=True)
+        seed_update(args.seed, 0)
+        corrections = Corrections(points, torch.from_numpy(actions), torch.from_numpy(known), is_velocity)
 
-    policy.mean.copy_(points.mean(0))
-    policy.std.copy_(points.std(0) + 0.01)
+    def load(t: np.ndarray) -> Batch:
+        seen, action = points[t], torch.from_numpy(actions[t])
+        if corrections:
+            seen, action = corrections(seen, action, args.policy_correction)
+        return {"points": seen + args.policy_jitter * jitter(points, train_set, len(t)), "action": action}
+
+    policy.fit_inputs(points, args.policy_whitening)
     train(run, args, "policy", policy, partial(policy_loss, policy, args=args), load, cloned)
     run.evaluate(len(labelled), partial(evaluation.rollout, policy, test_set, args, device))
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
