@@ -16,7 +16,7 @@ it; `legacy` converts datasets and runs of earlier versions. See docs/videos.md.
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -28,6 +28,7 @@ from common.robot.action_columns import Column
 from common.tasks import TASKS
 from compat import legacy
 from importers.dataset import adding, identity, resume, write_dataset
+from importers.readers import second_camera
 from importers.readers.arrays import Arrays, Hdf5, read_arrays
 from importers.readers.authors import (
     Authors,
@@ -37,11 +38,26 @@ from importers.readers.authors import (
 )
 from importers.readers.lerobot import Lerobot, read_lerobot
 from importers.readers.videos import Videos, read_videos
-from importers.recordings import SPLITS, Settings
+from importers.recordings import SPLITS, Recording, Settings
 
 SHARD_BYTES = 250e6
 NOT_KEPT = ("data_dir", "workers", "strength", "add", "inherited")  # flags that meta.json leaves out
 Source = Videos | Lerobot | Arrays | Hdf5 | Authors | legacy.Legacy
+
+
+def read(args: Videos | Lerobot | Arrays, only_frames: bool = False) -> list[Recording]:
+    """The recordings of a source, with the views of all chosen cameras."""
+    if args.second_camera:
+        second_camera.check_flags(args)
+    if isinstance(args, Videos):
+        recordings = read_videos(args, only_frames)
+    else:
+        args = replace(args, action="none", actions=None) if only_frames else args
+        recordings = read_lerobot(args) if isinstance(args, Lerobot) else read_arrays(args)
+    if not args.second_camera:
+        return recordings
+    seconds = read(replace(args, camera=args.second_camera, second_camera=None), only_frames=True)
+    return second_camera.with_second_camera(recordings, seconds, args)
 
 
 def make(
@@ -55,12 +71,7 @@ def make(
 
     fixed, held: the action columns of the dataset that they will be added to, and its recordings or their names.
     """
-    if isinstance(args, Videos):
-        recordings = read_videos(args)
-    elif isinstance(args, Lerobot):
-        recordings = read_lerobot(args)
-    else:
-        recordings = read_arrays(args)
+    recordings = read(args)
     if not recordings:
         chosen = f" in --episodes {args.episodes}" if args.episodes else ""
         raise UserError(f"{args.folder} has no readable episode{chosen}")

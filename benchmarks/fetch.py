@@ -2,6 +2,7 @@
 
     pip install gymnasium-robotics==1.4.2
     python -m benchmarks.fetch --task push
+    python -m benchmarks.fetch --task push --views 2
     python -m benchmarks.fetch --task push --labels learned --seeds 1 --cameras none all
 
 Demonstrations become mp4 files and CSV logs. They are imported, get distilled SAM masks from one box, and actions from
@@ -14,7 +15,7 @@ import contextlib
 import itertools
 import shlex
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
@@ -44,6 +45,8 @@ PLAY_STEPS = 60 * FPS
 # The first seed of each kind of episode. The recipe was tuned on those from 0 and from 50,000.
 DEMONSTRATIONS, PLAY, ROLLOUTS = 10_000, 20_000, 100_000
 BOXES = {"push": "42 0 82 77", "pick-and-place": "44 0 84 82"}  # the robot in the first frame
+VIEWS = ("front", "side")
+TILED_BOXES = {"push": "42 0 82 39 --box 47 64 75 102", "pick-and-place": "44 0 84 41 --box 51 64 128 104"}
 LATENTS = "--laptop --stages lam --probe-size 10 --batch-size 16 --lam-updates 1500"
 Labels = Literal["learned", "pose", "MaskLAM", "play", "play+ten", "alone", "true"]
 
@@ -73,11 +76,18 @@ class Args:
     """further flags of keypoint_policy.py"""
     record: Path | None = None
     """a JSON file to add the results to"""
+    views: Literal[1, 2] = field(default=1, kw_only=True)
+    """2: a second camera films from the side"""
+
+    @property
+    def scene(self) -> str:
+        """What the names of the demonstrations and the play begin with."""
+        return f"fetch-{self.task}{'-two-views' if self.views == 2 else ''}"
 
     @property
     def name(self) -> str:
         """Of the dataset."""
-        return f"fetch-{self.task}{'-half-changed' if self.half_changed else ''}"
+        return f"{self.scene}{'-half-changed' if self.half_changed else ''}"
 
 
 def film(folder: Path, episodes: Iterable[Episode], half_changed: bool = False) -> None:
@@ -89,7 +99,9 @@ def film(folder: Path, episodes: Iterable[Episode], half_changed: bool = False) 
         if half_changed:
             change = Change(KINDS if number % 2 else (), np.random.default_rng([DEMONSTRATIONS, number]))
             frames = [change(enlarged(frame), step) for step, frame in enumerate(frames)]
-        write_h264(folder / f"videos/{name}.mp4", frames, FPS, crf=10, pixel_format="yuv444p")
+        views = np.split(np.stack(frames), frames[0].shape[0] // frames[0].shape[1] or 1, axis=1)
+        for stem, view in zip([f"{name}/{view}" for view in VIEWS] if views[1:] else [name], views):
+            write_h264(folder / f"videos/{stem}.mp4", view, FPS, crf=10, pixel_format="yuv444p")
         with atomic_path(folder / f"actions/{name}.csv") as path:
             pd.DataFrame(episode.actions, columns=COLUMNS).to_csv(path, index=False, float_format="%.5f")
 
@@ -103,8 +115,10 @@ def make_dataset(args: Args, name: str, episodes: Iterable[Episode], student: Pa
         film(folder, episodes, args.half_changed and name == args.name)
     words = f"--name {name} --size {fetch_sim.SIZE} --workers 1".split()
     words += ["--actions", str(folder / "actions"), "--data-dir", str(data_dir)]
+    words += ["--camera", VIEWS[0], "--second-camera", VIEWS[1]] if args.views == 2 else []
     import_data.main(tyro.cli(import_data.Source, args=["videos", str(folder / "videos"), *words]))
-    source = ["--student", str(student)] if student else ["--distill", "--box", *BOXES[args.task].split()]
+    boxes = (TILED_BOXES if args.views == 2 else BOXES)[args.task]
+    source = ["--student", str(student)] if student else ["--distill", "--box", *boxes.split()]
     make_masks.main(make_masks.parse_args(["--env", name, "--data-dir", str(data_dir), *source]))
 
 
@@ -133,7 +147,7 @@ def infer_actions(args: Args, source: str, seed: int) -> str:
     else:
         flags += ["--code", "pose" if source == "pose" else "learned"]
     if source.startswith("play"):
-        flags += ["--labels-from", str(args.folder / "data" / f"fetch-{args.task}-play")]
+        flags += ["--labels-from", str(args.folder / "data" / f"{args.scene}-play")]
     words = [*shared_flags(args, seed), *flags, *shlex.split(args.label_flags)]
     label_actions.main(tyro.cli(label_actions.Args, args=words))
     return name
@@ -166,7 +180,7 @@ def drive(simulator: Simulator, controller: Controller, camera: str, seed: int, 
         change = Change(CAMERAS[camera], np.random.default_rng(episode_seed))
         steps = itertools.count()
         if camera == "none":
-            return lambda frame, state: controller(frame)
+            return lambda frame, state: controller(*np.split(frame, len(simulator.views)))
         return lambda frame, state: controller(change(enlarged(frame), next(steps)))
 
     successes = [each.success for each in itertools.islice(simulator.episodes(ROLLOUTS * seed, new_actor), episodes)]
@@ -182,15 +196,17 @@ def main(args: Args) -> None:
         raise UserError(f"--cameras {unknown[0]}: take some of {', '.join(CAMERAS)}")
     if min(*args.seeds, args.episodes) < 1 or args.demonstrations < 2 * LABELLED:
         raise UserError(f"--seeds and --episodes must be at least 1, and --demonstrations {2 * LABELLED}")
+    if args.views == 2 and (args.half_changed or set(args.cameras) != {"none"}):
+        raise UserError("--cameras and --half-changed change a single camera; leave out --views 2")
     settings = {name: getattr(args, name) for name in ("demonstrations", "student")}
     keep_settings(args.folder / "settings.json", settings, "Take another --folder.")
-    with contextlib.closing(Simulator(args.task)) as simulator:
+    with contextlib.closing(Simulator(args.task, args.views)) as simulator:
         provenance = origin("torch", "gymnasium-robotics", "mujoco", "av")
         solved = (each for each in simulator.episodes(DEMONSTRATIONS, lambda seed: EXPERTS[args.task]) if each.success)
         make_dataset(args, args.name, itertools.islice(solved, args.demonstrations), args.student)
         if any(source.startswith("play") for source in args.labels):
             student = args.student or args.folder / "data" / args.name / "sam.video.pt"
-            make_dataset(args, f"fetch-{args.task}-play", play(simulator, args.task), student)
+            make_dataset(args, f"{args.scene}-play", play(simulator, args.task), student)
 
         for seed, source in itertools.product(args.seeds, args.labels):
             run, quality = train(args, source, seed)

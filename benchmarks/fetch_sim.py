@@ -24,6 +24,7 @@ SPEED = 0.3  # of the demonstrations, in the units of an action
 
 # The camera faces the robot from 30 degrees above. Pick-and-place lifts the block by up to 45 cm.
 ROTATION = np.array([[0, -1 / 2, 3**0.5 / 2], [1, 0, 0], [0, 3**0.5 / 2, 1 / 2]])
+QUARTER_TURN = np.array([[0, -1, 0], [1, 0, 0], [0, 0, 1]])  # to a second camera, at the robot's left
 LOOK_AT = {"push": (1.33, 0.75, 0.46), "pick-and-place": (1.33, 0.75, 0.62)}
 DISTANCE = {"push": 0.8, "pick-and-place": 1.0}
 
@@ -49,7 +50,9 @@ Actor = Callable[[np.ndarray, State], np.ndarray]  # a frame and the state to an
 
 
 class Simulator:
-    def __init__(self, task: str) -> None:
+    """With two views, a frame holds that of the front above that of the side: (2 SIZE, SIZE, 3)."""
+
+    def __init__(self, task: str, views: int = 1) -> None:
         try:
             import gymnasium_robotics  # only here: nothing else needs it
         except ModuleNotFoundError as error:
@@ -62,13 +65,18 @@ class Simulator:
         self.camera = model.camera("external_camera_0").id
         model.cam_fovy[self.camera] = 45
         self.position = np.array(LOOK_AT[task]) + DISTANCE[task] * ROTATION[:, 2]
+        side = np.array(LOOK_AT[task]) + DISTANCE[task] * QUARTER_TURN @ ROTATION[:, 2]
+        self.views = [(self.position, ROTATION), (side, QUARTER_TURN @ ROTATION)][:views]
         self.offscreen = Offscreen({"scene": model}, self.env.data, self.camera, size=SIZE, fast=True, antialias=True)
 
     def render(self) -> np.ndarray:
         self.env._render_callback()  # moves the goal's marker
-        self.env.data.cam_xpos[self.camera] = self.position
-        self.env.data.cam_xmat[self.camera] = ROTATION.ravel()
-        return self.offscreen.draw("scene")[::-1].copy()
+        views = []
+        for position, rotation in self.views:
+            self.env.data.cam_xpos[self.camera] = position
+            self.env.data.cam_xmat[self.camera] = rotation.ravel()
+            views.append(self.offscreen.draw("scene")[::-1].copy())
+        return np.concatenate(views)
 
     def episodes(self, first_seed: int, new_actor: Callable[[int], Actor]) -> Iterator[Episode]:
         """Endless episodes, each of the actor that `new_actor` gives for its seed. They end at their first success."""

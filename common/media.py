@@ -143,6 +143,12 @@ def as_square(picture: np.ndarray, size: int, how: str) -> np.ndarray:
     return np.asarray(image) > 127 if picture.dtype == bool else np.asarray(image)
 
 
+def tiled(top: np.ndarray, bottom: np.ndarray, size: int, how: str) -> np.ndarray:
+    """Two cameras' frames as one square: each is made square, and then half as high."""
+    both = np.concatenate([as_square(frame, size, how) for frame in (top, bottom)])
+    return np.asarray(Image.fromarray(both).reduce((1, 2)))
+
+
 # --- clips ---
 
 

@@ -40,6 +40,8 @@ class Settings:
     """height and width of a frame in pixels, a multiple of 8"""
     fit: Literal["crop", "pad", "squash"] = "crop"
     """how frames become square: crop takes the middle, pad adds black bars, squash changes the proportions"""
+    second_camera: str | None = None
+    """a camera beside --camera, whose view fills the lower half of each frame"""
     fps: float | None = None
     """frames per second to take; of a folder of images, those that it has. None: every frame as it is stored"""
     stride: int | None = None

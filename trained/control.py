@@ -70,24 +70,27 @@ class Controller:
             self._tracker.reset()
 
     @torch.inference_mode()
-    def __call__(self, frame: np.ndarray) -> np.ndarray:
-        """A frame, uint8 (H, W, 3) of any size, to a value for each of `columns`; objects if some are words."""
-        frame = self._prepared(frame).copy()  # a camera may reuse its buffer
+    def __call__(self, frame: np.ndarray, second: np.ndarray | None = None) -> np.ndarray:
+        """A frame, uint8 (H, W, 3) of any size, to a value for each of `columns`; objects if some are words.
+
+        second: the other frame, if the recordings were imported with `--second-camera`.
+        """
+        frame = self._prepared(frame, second).copy()  # a camera may reuse its buffer
         self._frames = [*self._frames[1:], frame] if self._frames else [frame] * self.history
         stored = self._act(torch.from_numpy(np.stack(self._frames)[None]).to(self.device))
         values = action_columns.decode(self._columns, stored.clamp(-1, 1).cpu().numpy()).values()
         has_words = any(value.dtype.kind not in "iuf" for value in values)
         return np.array([value.tolist()[0] for value in values], object if has_words else np.float64)
 
-    def _prepared(self, frame: np.ndarray) -> np.ndarray:
+    def _prepared(self, frame: np.ndarray, second: np.ndarray | None = None) -> np.ndarray:
         """A camera's frame as the policy's training frames were."""
         meta: dict[str, Any] = self.meta | {"channels": self.channels}
         tracker = self._tracker
         if not tracker:
-            return dataset_frame(frame, meta)
-        if tracker.has_changed and not tracker.scene.is_exact and is_frame(frame):
+            return dataset_frame(frame, meta, second)
+        if tracker.has_changed and not tracker.scene.is_exact and is_frame(frame) and second is None:
             frame, meta["image_size"] = with_detail(frame, meta["image_size"])
-        frame = tracker(dataset_frame(frame, meta))
+        frame = tracker(dataset_frame(frame, meta, second))
         self.match = tracker.match
         if self.match < MIN_MATCH and not self._has_warned:
             self._has_warned = True

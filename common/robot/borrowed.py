@@ -54,6 +54,7 @@ def geometry(dataset: Dataset) -> dict[str, Any]:
     aspect_ratios = [round(width / height, 2) for height, width in dataset.meta.get("source_shapes", [])]
     aspect_ratio = aspect_ratios[0] if len(set(aspect_ratios)) == 1 else None
     fit = None if aspect_ratio == 1 else dataset.meta.get("fit")
+    shared["number of cameras"] = 2 if dataset.meta.get("second_camera") else 1
     return shared | {"aspect ratio": aspect_ratio, "--fit": fit, "frame rate": frame_rate(dataset)}
 
 

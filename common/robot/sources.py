@@ -60,12 +60,19 @@ def episode_lengths(shard: Path) -> list[int]:
         return np.diff(file["episode_start"]).tolist()
 
 
-def dataset_frame(frame: np.ndarray, meta: Mapping[str, Any]) -> np.ndarray:
+def dataset_frame(frame: np.ndarray, meta: Mapping[str, Any], second: np.ndarray | None = None) -> np.ndarray:
     """A camera's frame, uint8 (H, W, 3), flipped, cropped and resized as the dataset's first import did it.
 
     Red and blue are swapped only after `--channels bgr`. Where a layout swaps them, that undoes a mistake of its JPEG
     encoder, which a camera's frames never went through.
+    second: the frame of the import's `--second-camera`.
     """
+    if (second is None) == bool(meta.get("second_camera")):
+        expected = f"two frames, of {meta['camera']} and {meta['second_camera']}" if second is None else "one frame"
+        raise UserError(f"expected {expected}, as the dataset was imported")
+    if second is not None:
+        top, bottom = (dataset_frame(view, {**meta, "second_camera": None}) for view in (frame, second))
+        return media.tiled(top, bottom, meta["image_size"], "squash")
     frame = np.asarray(frame)
     if frame.dtype != np.uint8 or frame.ndim != 3 or frame.shape[2] != 3 or not frame.size:
         raise UserError(f"expected a uint8 frame of shape (height, width, 3), not {frame.dtype} {frame.shape}")

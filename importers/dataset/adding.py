@@ -40,6 +40,9 @@ def with_settings_of(folder: Path, meta: Meta, args: Source) -> Source:
         raise UserError(f"--add: {folder} is no dataset of imported recordings; leave out --add to begin one")
     if args.size not in (Settings.size, meta["image_size"]):
         raise UserError(f"--add: {folder} has frames of {meta['image_size']} pixels, not of --size {args.size}")
+    if bool(args.second_camera) != bool(meta.get("second_camera")):
+        cause = "one camera; leave out" if args.second_camera else "two cameras; add"
+        raise UserError(f"--add: the frames of {folder} show {cause} --second-camera")
     if args.action_kinds and meta["action_dim"]:
         raise UserError(f"--add: the action columns of {folder} have their kinds; leave out --action-kinds")
     names = ["fit", "reduce", "flip", "channels"] + ([] if args.fps or args.stride else ["fps", "stride"])

@@ -27,6 +27,10 @@ class Clip:
     path: Path  # a video, or a folder of images
     images: list[str]  # their names, in order; empty for a video
 
+    def files(self) -> set[str]:
+        """Their absolute paths."""
+        return {os.path.abspath(self.path / name) for name in self.images or [""]}
+
 
 def matches(name: str, camera: str) -> bool:
     """--camera is a part of the path, and may hold wildcards. cam1 does not match cam10."""

@@ -30,7 +30,7 @@ def fitted(mask: np.ndarray, dataset: Dataset, path: Path, shard: int = 0) -> np
     shapes = [(size, size)]
     if dataset.render == "video" and "fit" in settings:
         shapes = settings.get("source_shapes", [mask.shape])  # older datasets did not record them
-    if not any(same_aspect(mask.shape, shape) for shape in shapes):
+    if settings.get("second_camera") or not any(same_aspect(mask.shape, shape) for shape in shapes):
         expected = " or ".join(map(str, dict.fromkeys([(size, size), *map(tuple, shapes[:3])])))
         raise UserError(f"{path} has masks of {mask.shape} pixels; expected {expected}")
     return media.as_square(media.flipped(mask, settings.get("flip")), size, settings.get("fit", "squash"))

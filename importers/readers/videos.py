@@ -16,7 +16,7 @@ from common import media
 from common.cli import UserError
 from importers import masks
 from importers.dataset import resume
-from importers.files.folders import Clip, find_clips, report_unused
+from importers.files.folders import Clip, find_clips, report_unused, search_clips
 from importers.readers import fingerprints
 from importers.readers.companions import add_actions, check_distinct, companion
 from importers.readers.pixels import as_upright_rgb
@@ -88,7 +88,8 @@ def add_masks(recordings: list[Recording], folder: Path, args: Videos) -> set[st
     return {os.path.abspath(path) for reader in readers for path in reader.files.paths()}
 
 
-def read_videos(args: Videos) -> list[Recording]:
+def read_videos(args: Videos, only_frames: bool = False) -> list[Recording]:
+    """only_frames: without masks and actions, and without listing unused files."""
     if (args.mask_labels and not args.masks) or ((args.action_columns or args.action_shift) and not args.actions):
         raise UserError("--mask-labels needs --masks, and --action-columns and --action-shift need --actions")
     if args.source_fps is not None and not 0 < args.source_fps < np.inf:
@@ -104,11 +105,15 @@ def read_videos(args: Videos) -> list[Recording]:
     used = set()
     for split in SPLITS if has_splits else (None,):
         clips = find_clips(args.folder / (split or ""), args.camera, excluded, is_begun)
+        if args.second_camera:
+            used.update(*map(Clip.files, search_clips(args.folder / (split or ""), args.second_camera, excluded)))
         chosen = args.episode_range()
         for clip in tqdm(clips[chosen.start : chosen.stop], "looking at clips", disable=None):
             recordings.append(as_recording(clip, split, args))
-            used |= {os.path.abspath(clip.path / name) for name in clip.images or [""]}
+            used |= clip.files()
     recordings = as_upright_rgb(recordings, args)
+    if only_frames:
+        return recordings
     if args.masks and recordings:
         used |= add_masks(recordings, args.masks, args)
     if args.actions and recordings:
