@@ -472,10 +472,9 @@ class Corrections(nn.Module):
     demonstrated one moves the agent's keypoints, and a share of that action is subtracted from the label.
     """
 
-    UPDATES = 1500
     STEPS = 3  # the largest offsets are about so many usual actions
 
-    def __init__(self, points: Tensor, actions: Tensor, t: Tensor, is_velocity: Tensor) -> None:
+    def __init__(self, points: Tensor, actions: Tensor, t: Tensor, is_velocity: Tensor, updates: int) -> None:
         super().__init__()
         self.mean, self.std = points.mean(0), points.std(0) + 0.01
         self.spread = actions[t].std(0) * is_velocity
@@ -487,8 +486,8 @@ class Corrections(nn.Module):
         # A pose has only one demonstrated action, so decay and noise keep the Jacobian close to a constant.
         layers = {"params": [*self.hidden.parameters(), *self.output.parameters()], "lr": 3e-3, "weight_decay": 1}
         optimizer = torch.optim.AdamW([layers, {"params": [self.constant], "lr": 0.03}], weight_decay=0, fused=True)
-        schedule = torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, self.UPDATES)
-        for _ in range(self.UPDATES):
+        schedule = torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, updates)
+        for _ in range(updates):
             some = t[torch.randint(len(t), (128,))]
             motion = self.motion(points[some], actions[some] * is_velocity)
             optimizer.zero_grad()
@@ -510,6 +509,21 @@ class Corrections(nn.Module):
         ahead = F.normalize(actions * (self.spread > 0), dim=1)
         aside -= (aside * ahead).sum(1, keepdim=True) * ahead  # being early or late needs no correction
         return points + self.motion(points, aside), (actions - share * aside).clamp(-1, 1)
+
+
+def fit_corrections(
+    args: Args, dataset: Dataset, points: Tensor, actions: np.ndarray, t: np.ndarray
+) -> Corrections | None:
+    """From the transitions t. None if they are switched off, or if no action is a velocity."""
+    if not args.policy_correction:
+        return None
+    is_velocity = velocity_dimensions(dataset, points, actions, t)
+    print(f"{is_velocity.sum()} of {len(is_velocity)} action dimensions are velocities and get corrections", flush=True)
+    if not is_velocity.any():
+        return None
+    seed_update(args.seed, 0)  # a resumed run fits the same
+    updates = min(1500, args.policy_updates)
+    return Corrections(points, torch.from_numpy(actions), torch.from_numpy(t), is_velocity, updates)
 
 
 def without_detours(
@@ -761,12 +775,7 @@ def main(args: Args) -> None:
     for dimension in labels.switches(train_set, actions[cloned]):
         actions[cloned, dimension] = actions[earlier, dimension]
 
-    corrections = None
-    if args.policy_correction:
-        is_velocity = velocity_dimensions(train_set, points, actions, known)
-        print(f"Teaching corrections in {is_velocity.sum()} of {len(is_velocity)} action dimensions", flush=True)
-        seed_update(args.seed, 0)
-        corrections = Corrections(points, torch.from_numpy(actions), torch.from_numpy(known), is_velocity)
+    corrections = fit_corrections(args, train_set, points, actions, known)
 
     def load(t: np.ndarray) -> Batch:
         seen, action = points[t], torch.from_numpy(actions[t])

@@ -353,6 +353,7 @@ def test_controller_gives_the_evaluated_actions(first):
     [
         ({"actions": "missing"}, "label_actions.py .* --name missing"),
         ({"policy_updates": 0}, "--policy-updates 0"),
+        ({"policy_correction": 2}, "--policy-correction 2"),
         ({"eval_seed": -1}, "--eval-seed -1"),
     ],
 )

@@ -22,7 +22,8 @@ def test_the_expert_solves_its_task_and_play_does_not(task):
         assert not next(simulator.episodes(0, lambda seed: fetch_sim.RandomPlay(task, seed))).success
 
 
-def test_from_videos_to_the_record(tmp_path, monkeypatch):
+@pytest.mark.parametrize(("views", "scene", "camera"), [(1, "fetch-push", "all"), (2, "fetch-push-two-views", "none")])
+def test_from_videos_to_the_record(tmp_path, monkeypatch, views, scene, camera):
     def short_episodes(simulator, first_seed, new_actor, episodes=fetch_sim.Simulator.episodes):
         for episode in episodes(simulator, first_seed, new_actor):
             episode.success = first_seed == fetch.DEMONSTRATIONS
@@ -32,11 +33,11 @@ def test_from_videos_to_the_record(tmp_path, monkeypatch):
     monkeypatch.setattr(fetch_sim.Simulator, "episodes", short_episodes)
     monkeypatch.setattr(fetch, "PLAY_STEPS", 20)
     monkeypatch.setattr(label_actions, "OFFSETS", ((1,),))
-    args = fetch.Args(labels=("play+ten",), seeds=(1,), cameras=("all",), demonstrations=20, episodes=1)
+    args = fetch.Args(labels=("play+ten",), seeds=(1,), cameras=(camera,), demonstrations=20, episodes=1, views=views)
     args.folder, args.record, args.student = tmp_path, tmp_path / "record.json", SEGMENTER
     args.label_flags = "--code-updates 2"
     args.policy_flags = "--keypoints-updates 2 --policy-updates 2 --keep-pauses"
     fetch.main(args)
-    result = read_json(args.record)["fetch-push, play+ten, seed 1, camera all"]
+    result = read_json(args.record)[f"{scene}, play+ten, seed 1, camera {camera}"]
     assert result["label_quality"]["labels"] == 80 and result["label_quality"]["borrowed_labels"] == 16
     assert len(result["outcomes"]) == 1

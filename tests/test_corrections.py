@@ -1,0 +1,89 @@
+"""The keypoint policy's inputs and corrections, on planted keypoints: a hand that follows a line, and an object."""
+
+from unittest import mock
+
+import numpy as np
+import planted
+import pytest
+import torch
+
+import keypoint_policy
+from common.data import Dataset
+from trained.control import Controller
+
+
+@pytest.fixture(scope="module")
+def reaching(tmp_path_factory):
+    return Dataset(planted.write_reaching(tmp_path_factory.mktemp("data")), "reaching", "train")
+
+
+def walks(dataset):
+    """Keypoints (T, 4) of a hand and a resting object, the hand's velocity, and its next position."""
+    rng = np.random.default_rng(0)
+    episodes = len(dataset.episode_start) - 1
+    velocity = rng.uniform(-0.3, 0.3, (episodes, 1, 2)) + rng.normal(0, 0.05, (episodes, 11, 2))
+    after = rng.uniform(-0.5, 0.5, (episodes, 1, 2)) + 0.05 * velocity.cumsum(1)
+    points = np.concatenate([after - 0.05 * velocity, rng.uniform(-1, 1, (episodes, 1, 2)).repeat(11, 1)], axis=2)
+    points, velocity, after = (each.reshape(11 * episodes, -1).astype(np.float32) for each in (points, velocity, after))
+    return torch.from_numpy(points), velocity, after
+
+
+def test_only_velocities_get_corrections(reaching):
+    points, velocity, target = walks(reaching)
+
+    def dimensions(*columns):
+        actions = np.stack(columns, axis=1)
+        return keypoint_policy.velocity_dimensions(reaching, points, actions, reaching.transitions).tolist()
+
+    assert dimensions(velocity[:, 0], target[:, 1]) == [True, False]
+    assert dimensions(np.sign(velocity[:, 0]), velocity[:, 1]) == [False, True]  # a switch
+    assert dimensions(0 * velocity[:, 0], np.random.default_rng(0).normal(size=len(points))) == [False, False]
+    assert not keypoint_policy.fit_corrections(keypoint_policy.Args(), reaching, points, target, reaching.transitions)
+
+
+def test_a_correction_moves_only_the_hand_and_leads_back_across_its_path(reaching):
+    points, velocity, _ = walks(reaching)
+    args = keypoint_policy.Args(policy_updates=400)
+    corrections = keypoint_policy.fit_corrections(args, reaching, points, velocity, reaching.transitions)
+    moved, corrected = corrections(points, torch.from_numpy(velocity), 0.4)
+    hand, still = (moved - points).split(2, dim=1)
+    change = corrected - torch.from_numpy(velocity)
+    assert hand.std() > 0.005 and still.std() < 0.1 * hand.std()
+    assert (change + 0.4 * hand / 0.05).std() < 0.1 * change.std()
+    assert (change * torch.from_numpy(velocity)).sum(1).abs().max() < 1e-5
+
+
+def test_a_run_trains_on_corrections_and_whitened_keypoints(reaching, tmp_path):
+    points, *_ = walks(reaching)
+    t = reaching.transitions
+    actions = np.full((len(points), 2), np.nan, np.float32)
+    actions[t] = 20 * (points[t + 1] - points[t])[:, :2]
+    points[:, 2] = points[:, 0] + 0.1 * points[:, 2]
+
+    def trained(name, **flags):
+        folders = {"data_dir": reaching.folder.parents[1], "runs_dir": tmp_path}
+        args = keypoint_policy.Args("reaching", variant=name, keypoints_count=2, policy_updates=20, **folders, **flags)
+        with (
+            mock.patch.object(keypoint_policy, "train_keypoints", return_value=points),
+            mock.patch.object(keypoint_policy.labels, "read", return_value=(actions, t)),
+            mock.patch.object(keypoint_policy, "train", wraps=keypoint_policy.train) as train,
+        ):
+            keypoint_policy.main(args)
+        policy, _, load, _ = train.call_args.args[3:]
+        assert Controller(tmp_path / f"keypoint_policy/reaching/{name}/seed1")._act.whitening.equal(policy.whitening)
+        policy.head = torch.nn.Identity()
+        return (load(t)["action"].numpy() - actions[t]).std(), policy.act(points).T.corrcoef()[0, 2]
+
+    change, correlation = trained("on")
+    assert change > 0.03 and correlation < 0.7
+    change, correlation = trained("off", policy_correction=0, policy_whitening=False)
+    assert change == 0 and correlation > 0.9
+
+
+def test_weights_without_a_whitening_act_as_they_did():
+    args = keypoint_policy.Args(keypoints_count=2)
+    old, new = (keypoint_policy.Policy(args, 32, 2) for _ in range(2))
+    new.fit_inputs(torch.randn(20, 4), whiten=True)
+    new.load_state_dict({name: value for name, value in old.state_dict().items() if name != "whitening"})
+    points = torch.randn(5, 4)
+    assert new.act(points).equal(old.head(points))
