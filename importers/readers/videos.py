@@ -102,7 +102,7 @@ def read_videos(args: Videos, only_frames: bool = False) -> list[Recording]:
     meta = resume.read_meta(args.data_dir / args.name)
     is_begun = bool(resume.written_shards(args.data_dir / args.name, meta))
     recordings = []
-    used = set()
+    used: set[str] = set()
     for split in SPLITS if has_splits else (None,):
         clips = find_clips(args.folder / (split or ""), args.camera, excluded, is_begun)
         if args.second_camera:
