@@ -87,8 +87,6 @@ class Args:
     """policy: standard deviation of the noise on the standardized keypoints in training"""
     policy_jitter: float = field(default=2.0, kw_only=True)
     """policy: further noise in training, as a multiple of the keypoints' own jitter in other frames"""
-    policy_whitening: bool = field(default=True, kw_only=True)
-    """policy: decorrelate the keypoints, whose small differences tell depth and contact"""
     policy_correction: float = field(default=0.4, kw_only=True)
     """policy: the agent's keypoints are moved aside in training, and the action undoes this share of it; 0: never"""
     policy_max_length: float | None = field(default=1.1, kw_only=True)
@@ -447,20 +445,22 @@ def jitter(points: Tensor, dataset: Dataset, count: int) -> Tensor:
 def velocity_dimensions(dataset: Dataset, points: Tensor, actions: np.ndarray, t: np.ndarray) -> Tensor:
     """Which dimensions of the transitions' actions are velocities or displacements, bool (A,).
 
-    The keypoints' motion over a few steps tells the sum of those, but the change of a target position.
+    The keypoints' motion over a few steps tells those better than their position does. Where a smooth demonstrator
+    makes both alike, they are taken for target positions, which a correction would falsify. Meta-World's are known.
     """
     frames = pose.shifted(dataset, t[:: -(-len(t) // 20_000)], range(5))
     frames = frames[np.isin(frames, t).all(1)]
     if len(frames) < 2 * points.shape[1]:
         return torch.zeros(actions.shape[1], dtype=torch.bool)
-    motion = (points[frames[:, -1]] - points[frames[:, 0]]).double().numpy()
+    first, last = (points[frames[:, end]].double().numpy() for end in (0, -1))
+    total = actions[frames[:, :-1]].sum(1, dtype=np.float64)
 
-    def explained(target: np.ndarray) -> np.ndarray:
-        fitted = Ridge(1e-3 * np.square(motion).sum(0).mean() + 1e-9).fit(motion, target).predict(motion)
-        return fitted.reshape(target.shape).var(0) / (target.var(0) + 1e-6)
+    def explained(by: np.ndarray) -> np.ndarray:
+        fitted = Ridge(1e-3 * len(by) * by.var(0).mean() + 1e-9).fit(by, total).predict(by)
+        return fitted.reshape(total.shape).var(0) / (total.var(0) + 1e-6)
 
-    window = actions[frames].astype(np.float64)
-    is_velocity = explained(window[:, :-1].sum(1)) > explained(window[:, -1] - window[:, 0]).clip(min=0.2)
+    least = 0.2 if is_meta_world(dataset.env) else explained(first + last).clip(min=0.2)
+    is_velocity = explained(last - first) > least
     is_velocity[[*labels.switches(dataset, actions[t])]] = False
     return torch.from_numpy(is_velocity)
 
@@ -783,7 +783,8 @@ def main(args: Args) -> None:
             seen, action = corrections(seen, action, args.policy_correction)
         return {"points": seen + args.policy_jitter * jitter(points, train_set, len(t)), "action": action}
 
-    policy.fit_inputs(points, args.policy_whitening)
+    # Without corrections, whitening gains nothing and only magnifies the keypoints' errors.
+    policy.fit_inputs(points, whiten=corrections is not None)
     train(run, args, "policy", policy, partial(policy_loss, policy, args=args), load, cloned)
     run.evaluate(len(labelled), partial(evaluation.rollout, policy, test_set, args, device))
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))

@@ -41,6 +41,19 @@ def test_only_velocities_get_corrections(reaching):
     assert not keypoint_policy.fit_corrections(keypoint_policy.Args(), reaching, points, target, reaching.transitions)
 
 
+def test_targets_on_straight_paths_from_one_start_are_no_velocities(reaching, monkeypatch):
+    """The further its goal, the faster the hand: so its motion tells where it is, as it would tell a velocity."""
+    rng = np.random.default_rng(0)
+    goals = rng.uniform(0.2, 1, (len(reaching.episode_start) - 1, 1, 2))
+    hand, target = ((goals * np.arange(start, start + 11)[:, None] / 11).reshape(-1, 2) for start in (0, 1))
+    points = torch.from_numpy(np.concatenate([hand, hand**2], axis=1))
+    inferred = target + rng.normal(0, 0.02, target.shape)
+    assert not keypoint_policy.velocity_dimensions(reaching, points, inferred, reaching.transitions).any()
+
+    monkeypatch.setattr(reaching, "env", "reach")  # the same numbers from a simulator that takes displacements
+    assert keypoint_policy.velocity_dimensions(reaching, points, inferred, reaching.transitions).all()
+
+
 def test_a_correction_moves_only_the_hand_and_leads_back_across_its_path(reaching):
     points, velocity, _ = walks(reaching)
     args = keypoint_policy.Args(policy_updates=400)
@@ -76,7 +89,7 @@ def test_a_run_trains_on_corrections_and_whitened_keypoints(reaching, tmp_path):
 
     change, correlation = trained("on")
     assert change > 0.03 and correlation < 0.7
-    change, correlation = trained("off", policy_correction=0, policy_whitening=False)
+    change, correlation = trained("off", policy_correction=0)
     assert change == 0 and correlation > 0.9
 
 
