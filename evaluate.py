@@ -24,9 +24,9 @@ from common import evaluation
 from common.cli import UserError, read_json, start_script, write_json
 from common.data import Dataset
 from common.device import describe, get_device
-from common.robot.aligned import Aligned
 from common.run import format_metrics, origin, without_nan
 from common.tasks import get_task
+from extras.aligned import Aligned
 from trained.control import dataset_meta, finished_budget, history_of, load_policy, scene_of
 
 

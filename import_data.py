@@ -24,9 +24,9 @@ from typing import Any
 import tyro
 
 from common.cli import UserError, keep_settings, start_script
-from common.robot.action_columns import Column
 from common.tasks import TASKS
 from compat import legacy
+from extras.action_columns import Column
 from importers.dataset import adding, identity, resume, write_dataset
 from importers.readers import second_camera
 from importers.readers.arrays import Arrays, Hdf5, read_arrays

@@ -40,11 +40,11 @@ from common.data import Batch, Dataset, ahead, open_split
 from common.device import get_device
 from common.locks import lock
 from common.masks import unpack_masks
-from common.robot import action_offset, aligned, labels, pauses, pose, scene
-from common.robot.pose import COLORS, LEVELS
 from common.run import Run, read_checkpoint, read_metrics, seed_update
 from common.run.saved_script import code_of
 from common.tasks import is_meta_world
+from extras import action_offset, aligned, labels, pauses, pose, scene
+from extras.pose import COLORS, LEVELS
 
 
 @dataclass

@@ -39,8 +39,8 @@ from common.data import Dataset, open_split
 from common.device import get_device
 from common.evaluation import outputs
 from common.intervals import mean_interval
-from common.robot import action_columns, action_offset, aligned, borrowed, coverage, labels, learned_code, pose
-from common.robot.labels import FOLDS, choose_labelled, nmse, snap
+from extras import action_columns, action_offset, aligned, borrowed, coverage, labels, learned_code, pose
+from extras.labels import FOLDS, choose_labelled, nmse, snap
 from importers.actions.exports import escaped
 from importers.dataset.export import export
 from trained.control import dataset_meta

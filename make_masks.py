@@ -38,8 +38,8 @@ from common import pictures
 from common.advice import mask_kind
 from common.cli import UserError, keep_settings, read_json, start_script, write_json
 from common.data import Dataset
-from common.robot import aligned
 from common.run import get_device
+from extras import aligned
 from importers.masks.mask_import import import_masks
 from segmentation import sam
 from segmentation.carry import Carrier

@@ -35,8 +35,8 @@ from benchmarks.records import origin
 from common.cli import UserError, atomic_path, keep_settings, read_json, start_script, write_json
 from common.data import Dataset
 from common.intervals import rate_interval
-from common.robot import labels
 from common.video import write_h264
+from extras import labels
 from trained.control import Controller
 
 FPS = 25

@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 
 from common.cli import UserError
-from common.robot.sources import UNKNOWN_FRAME
+from extras.sources import UNKNOWN_FRAME
 from importers.dataset.resume import source_kind
 from importers.readers.arrays import Arrays, read_arrays
 from importers.readers.lerobot import Lerobot, read_lerobot

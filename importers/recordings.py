@@ -17,8 +17,8 @@ import tyro
 
 from common import media
 from common.cli import UserError
-from common.robot.action_columns import Column, encode, to_meta
 from common.system import cpu_count
+from extras.action_columns import Column, encode, to_meta
 from importers.actions import action_kinds, is_damaged
 from importers.actions.choice import CHOOSE
 from importers.actions.clock import Log

@@ -15,7 +15,7 @@ from tqdm import tqdm
 from common.advice import duration
 from common.cli import UserError, write_arrays
 from common.data import Dataset
-from common.robot.aligned import Relit
+from extras.aligned import Relit
 from segmentation import sam
 from segmentation.carry import Carrier
 from segmentation.student import Student

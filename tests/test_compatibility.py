@@ -29,9 +29,9 @@ import make_masks
 import masklam
 from common.cli import UserError, read_json
 from common.data import Dataset
-from common.robot import labels
 from common.run import releases
 from common.saved_script import USE_SAVED_SCRIPT
+from extras import labels
 
 FINISHED = Path("runs/masklam/cheetah-run/finished/seed1")
 COPY_FLAGS = {
@@ -185,7 +185,7 @@ def test_names_and_arguments_are_still_there(source):
     breaks = []
     for path, today in modules(source):
         breaks += [f"{today.__name__}.{line}" for line in api_breaks(ast.parse(path.read_text()).body, today)]
-    breaks = [line for line in breaks if line != "common.robot.sources.MOVED is gone"]  # its own table of aliases
+    breaks = [line for line in breaks if line != "extras.sources.MOVED is gone"]  # its own table of aliases
     assert not breaks, "\n".join(breaks)
 
 

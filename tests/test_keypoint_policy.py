@@ -28,9 +28,9 @@ from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json, write_arrays
 from common.data import Dataset, open_arrays
 from common.evaluation import episode_seed
-from common.robot import labels, pose
-from common.robot.scene import Scene, Tracker
 from common.run import Run, read_checkpoint, read_metrics
+from extras import labels, pose
+from extras.scene import Scene, Tracker
 from reports.paper import DMW
 from reports.runs import read_runs
 from trained.control import Controller, scene_of

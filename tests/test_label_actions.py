@@ -19,7 +19,7 @@ from benchmarks import idm_labels, many_labels
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
 from common.masks import dilate
-from common.robot import labels, pose
+from extras import labels, pose
 
 
 @pytest.fixture

@@ -59,7 +59,7 @@ FOLDERS = [
     "importers.files",
     "importers.actions",
     "importers",
-    "common.robot",
+    "extras",
     "common",
 ]
 INTO_COMPAT = {  # the product's only lines of it
@@ -124,7 +124,7 @@ def test_every_released_module_is_found(commit):
 
 @pytest.mark.parametrize("old", OLD_MODULES)
 def test_an_old_path_gives_the_same_module(old):
-    package, name = old.split(".")
+    package, name = old.rsplit(".", 1)
     for statement in (
         f"import {old}; module = {old}",
         f"import {old} as module",
@@ -151,7 +151,7 @@ def test_an_old_attribute_gives_the_same_object(old):
         assert names[name] is value
 
 
-@pytest.mark.parametrize("old", OLD_MODULES)
+@pytest.mark.parametrize("old", [old for old in OLD_MODULES if MOVED[old] != "extras"])  # it holds only modules
 def test_names_under_an_old_path(old):
     module = importlib.import_module(MOVED[old])
     name, value = next(item for item in vars(module).items() if getattr(item[1], "__module__", "") == MOVED[old])

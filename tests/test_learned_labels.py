@@ -14,8 +14,8 @@ import keypoint_policy
 import label_actions
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
-from common.robot import action_columns, borrowed, coverage, labels, learned_code
-from common.robot.action_columns import Column
+from extras import action_columns, borrowed, coverage, labels, learned_code
+from extras.action_columns import Column
 from trained.control import Controller
 
 ARGS = label_actions.Args("task", align=False, code="pose")

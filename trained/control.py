@@ -15,9 +15,9 @@ from torch import Tensor
 
 from common.cli import UserError, read_json
 from common.device import choose_device
-from common.robot import action_columns
-from common.robot.scene import MIN_MATCH, Scene, Tracker
-from common.robot.sources import dataset_frame
+from extras import action_columns
+from extras.scene import MIN_MATCH, Scene, Tracker
+from extras.sources import dataset_frame
 from trained.global_state import keep_global_state
 from trained.inference import STACK
 from trained.loading import load_actor, load_script, load_weights

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from common.cli import UserError
-from common.robot.action_columns import KINDS, MERGES, Column, dimensions, is_constant
+from extras.action_columns import KINDS, MERGES, Column, dimensions, is_constant
 from importers.actions.tables import column_name
 
 PERCENTILES = (0.1, 99.9)  # of a continuous column in the train split; they become -1 and 1

@@ -10,7 +10,7 @@ import numpy as np
 
 from common.cli import read_json
 from common.media import naming
-from common.robot.sources import file_stem
+from extras.sources import file_stem
 
 INDEX = "exported_recordings.json"
 FORMULA = re.compile(r"'*[-+=@\t\r]")  # how a cell begins that a spreadsheet evaluates; or one that is escaped

@@ -16,7 +16,7 @@ import numpy as np
 from tqdm import tqdm
 
 from common.cli import UserError, atomic_path, in_processes, write_json
-from common.robot.action_columns import Column
+from extras.action_columns import Column
 from importers.dataset import resume
 from importers.dataset.columns import with_columns
 from importers.dataset.identity import MAX_NAMED

@@ -19,8 +19,8 @@ import numpy as np
 
 from common import locks
 from common.cli import UserError, atomic_path, write_json
-from common.robot.action_columns import Column, from_meta
-from common.robot.sources import episode_lengths, file_stem, read_listing, source_file
+from extras.action_columns import Column, from_meta
+from extras.sources import episode_lengths, file_stem, read_listing, source_file
 from importers.dataset import resume
 from importers.dataset.identity import Held, NothingNewError
 from importers.dataset.sources import frame_sources, shard_paths

@@ -8,7 +8,7 @@ from dataclasses import replace
 import numpy as np
 
 from common.cli import UserError
-from common.robot.action_columns import Column
+from extras.action_columns import Column
 from importers.actions import is_finite
 from importers.actions.action_kinds import infer_columns
 from importers.actions.choice import CHOOSE

@@ -11,7 +11,7 @@ import numpy as np
 import pandas as pd
 
 from common.cli import UserError, atomic_path, write_json
-from common.robot import action_columns, labels
+from extras import action_columns, labels
 from importers.actions.exports import INDEX, Exported, escaped, read_index, table_stem
 from importers.dataset.sources import fingerprints, frame_sources
 

@@ -13,7 +13,7 @@ from PIL import Image
 
 from common import media
 from common.cli import UserError, open_hdf5
-from common.robot.sources import UNKNOWN_FRAME, episode_lengths
+from extras.sources import UNKNOWN_FRAME, episode_lengths
 from importers.actions import is_finite
 from importers.dataset.sources import fingerprints, frame_sources, shard_paths
 from importers.recordings import SPLITS, Recording, Settings, decoded

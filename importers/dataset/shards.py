@@ -11,7 +11,7 @@ import numpy as np
 
 from common import media
 from common.cli import UserError, atomic_path, open_hdf5
-from common.robot.sources import source_file
+from extras.sources import source_file
 from importers.masks import open_masks, same_aspect
 from importers.recordings import Recording, Settings, decoded
 

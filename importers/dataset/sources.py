@@ -8,7 +8,7 @@ import numpy as np
 
 from common import media
 from common.cli import UserError, read_json
-from common.robot.sources import Sources, episode_lengths, read_listing, source_file
+from extras.sources import Sources, episode_lengths, read_listing, source_file
 
 
 def shard_paths(folder: Path, split: str, first: int, count: int) -> list[Path]:

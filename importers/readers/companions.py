@@ -9,7 +9,7 @@ from pathlib import Path
 
 from common import media
 from common.cli import UserError
-from common.robot.sources import file_stem
+from extras.sources import file_stem
 from importers import actions
 from importers.actions.choice import CHOOSE
 from importers.actions.clock import Timing

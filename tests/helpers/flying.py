@@ -4,8 +4,8 @@ import cv2
 import numpy as np
 
 from common.cli import write_arrays, write_json
-from common.robot import action_columns
-from common.robot.action_columns import Column
+from extras import action_columns
+from extras.action_columns import Column
 
 SIZE, DETAIL, STEP = 32, 8, 0.06
 COLUMNS = [Column("dx"), Column("dy"), Column("dz"), Column("grip", "switch")]

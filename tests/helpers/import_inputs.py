@@ -20,7 +20,7 @@ from PIL import Image
 
 import import_data
 from common.data import Dataset
-from common.robot.action_columns import decode, from_meta
+from extras.action_columns import decode, from_meta
 from importers.dataset.export import write_tables
 from importers.dataset.sources import frame_sources
 

@@ -12,7 +12,7 @@ from import_inputs import ACTIONS, FRAMES, T, decoded_actions, new, run, write_v
 
 from common import evaluation
 from common.cli import UserError
-from common.robot.action_columns import KINDS, Column, decode, encode, from_meta
+from extras.action_columns import KINDS, Column, decode, encode, from_meta
 from importers.actions.action_kinds import infer_columns
 from importers.dataset import make_episodes
 from importers.recordings import Recording, Settings, normalise_actions

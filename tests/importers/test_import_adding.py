@@ -23,8 +23,8 @@ from PIL import Image
 
 from common.cli import UserError
 from common.data import Dataset
-from common.robot.action_columns import decode, from_meta
-from common.robot.sources import frame_sources, read_listing
+from extras.action_columns import decode, from_meta
+from extras.sources import frame_sources, read_listing
 from importers.dataset import adding
 from importers.masks.mask_import import import_masks
 

@@ -29,9 +29,9 @@ from import_inputs import (
 
 from common.data import Dataset
 from common.installation import ROOT
-from common.robot.sources import frame_sources
 from common.run.releases import is_released
 from common.saved_script import code_of
+from extras.sources import frame_sources
 
 COMMANDS = {
     "floats": "videos videos --actions floats --stride 2 --reduce sum",

@@ -15,8 +15,8 @@ import export_latents
 from common import evaluation, pictures
 from common.cli import UserError
 from common.data import Dataset, shuffled
-from common.robot.action_columns import decode, from_meta
-from common.robot.sources import file_stem, frame_sources
+from extras.action_columns import decode, from_meta
+from extras.sources import file_stem, frame_sources
 
 CPU = torch.device("cpu")
 

@@ -7,8 +7,8 @@ from import_inputs import ACTIONS, ALL, T
 
 from common.cli import UserError, read_json
 from common.data import Dataset
-from common.robot.borrowed import require_compatible
-from common.robot.sources import dataset_frame
+from extras.borrowed import require_compatible
+from extras.sources import dataset_frame
 from importers.masks.mask_import import fitted
 
 LATER = [100 + t for t in ALL]

@@ -11,7 +11,7 @@ import make_masks
 from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json
 from common.data import Dataset
-from common.robot import aligned
+from extras import aligned
 from segmentation import sam, teacher
 from segmentation.student import Student, save_student
 

@@ -12,7 +12,7 @@ import numpy as np
 import scipy.ndimage
 
 from common.data import Dataset
-from common.robot.pose import shifted
+from extras.pose import shifted
 
 RADIUS = 0.6  # of a usual step: an agent that stays this close to a pose is waiting there
 MIN_STEPS = 3

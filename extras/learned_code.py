@@ -17,8 +17,8 @@ from torch import Tensor, nn
 from tqdm import trange
 
 from common.data import Dataset
-from common.robot import parts
-from common.robot.pose import GRID, PoseCode
+from extras import parts
+from extras.pose import GRID, PoseCode
 
 UPDATES = 2000
 MAX_SAMPLES = 30_000  # frames to train on

@@ -19,7 +19,7 @@ import scipy.ndimage
 import torch
 
 from common.data import Dataset
-from common.robot.scene import (
+from extras.scene import (
     IDENTITY,
     MIN_MATCH,
     OTHER_COLOR,
@@ -31,7 +31,7 @@ from common.robot.scene import (
     ungained,
     warped,
 )
-from common.robot.sources import recording_names
+from extras.sources import recording_names
 
 PROBES = 7  # frames of an episode that tell where its camera stands
 CANDIDATES = 32  # episodes among which the most typical is chosen

@@ -15,7 +15,7 @@ import label_actions
 from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json
 from common.data import Dataset
-from common.robot import aligned
+from extras import aligned
 
 
 def episodes(seeds, length=20, **options):

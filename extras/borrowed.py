@@ -19,12 +19,12 @@ import torch
 
 from common.cli import UserError
 from common.data import Dataset
-from common.robot import action_columns, labels
-from common.robot.action_columns import Column
-from common.robot.aligned import Aligned
-from common.robot.scene import Scene
-from common.robot.sources import source_file
 from common.tasks import get_task
+from extras import action_columns, labels
+from extras.action_columns import Column
+from extras.aligned import Aligned
+from extras.scene import Scene
+from extras.sources import source_file
 
 MAX_RANGE_RATIO = 8  # of two datasets' ranges of a column; centimeters and millimeters differ by more
 DOUBTFUL_RANGE_RATIO = 2

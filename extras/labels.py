@@ -20,7 +20,7 @@ import numpy as np
 from common import advice
 from common.cli import UserError, keep_settings, read_json, write_arrays
 from common.data import Dataset, open_arrays
-from common.robot import action_columns
+from extras import action_columns
 
 TRUE = "true"  # the name of the dataset's own actions
 FOLDS = 5

@@ -12,7 +12,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from common.robot.pose import GRID
+from extras.pose import GRID
 
 PARTS = 4
 CHANNELS = 16

@@ -10,8 +10,8 @@ from sklearn.metrics.pairwise import rbf_kernel
 from sklearn.model_selection import GroupKFold, cross_val_predict
 
 from common.data import Dataset
-from common.robot import labels
-from common.robot.pose import shifted
+from extras import labels
+from extras.pose import shifted
 
 OFFSETS = range(-6, 9)
 MAX_SAMPLES = 400

@@ -5,7 +5,7 @@ import numpy as np
 import pytest
 
 from common.data import Dataset
-from common.robot import action_offset, pauses
+from extras import action_offset, pauses
 
 
 def dataset_of(tmp_path, actions):
