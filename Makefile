@@ -32,6 +32,8 @@ $(INSTALLED): requirements.txt requirements-sam.txt
 	$(PYTHON) -m venv .venv
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check -r requirements.txt
 	SAM2_BUILD_CUDA=0 $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-build-isolation -r requirements-sam.txt
+	@# So that a script in any folder finds common/. The path is relative, since the checkout may move.
+	echo ../../../.. >"$$($(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/masklam-checkout.pth"
 	touch $@
 
 # The minutes are estimates for two idle cores; benchmarks/results/quickstart_cpu.json has a measurement.

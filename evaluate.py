@@ -21,13 +21,14 @@ from typing import Any
 import tyro
 
 from common import evaluation
+from common.arguments import convert_paths
 from common.cli import UserError, read_json, start_script, write_json
 from common.data import Dataset
 from common.device import describe, get_device
 from common.run import format_metrics, origin, without_nan
 from common.tasks import get_task
 from extras.aligned import Aligned
-from trained.control import dataset_meta, finished_budget, history_of, load_policy, scene_of
+from trained.control import dataset_meta, finished_budget, load_policy, scene_of
 
 
 @dataclass
@@ -97,7 +98,6 @@ def rollout_args(args: Args, run_args: dict[str, Any], test_set: Dataset) -> Sim
         eval_steps=args.steps or run_args["eval_steps"] or get_task(test_set.env).max_steps,
         eval_envs=args.envs or run_args["eval_envs"],
         clips_dir=clips_dir,
-        history=history_of(run_args),
     )
 
 
@@ -124,6 +124,7 @@ def file_name(count: int, settings: dict[str, Any]) -> str:
 
 
 def main(args: Args) -> dict[str, Any]:
+    convert_paths(args)
     device = get_device(args.device)
     count = finished_budget(args.run, args.num_labels)
     if not os.access(args.run, os.W_OK):
@@ -139,7 +140,7 @@ def main(args: Args) -> dict[str, Any]:
                 raise UserError(f"{flag}: {test_set.folder.parent} holds recordings, and has no simulator to roll out")
         if run_args.get("align") and (scene := scene_of(act)):
             test_set = Aligned(test_set, scene)
-        options = SimpleNamespace(history=history_of(run_args))
+        options = SimpleNamespace()
         settings = {"test_episodes": len(test_set.labelled_episodes)}
     else:
         options = rollout_args(args, run_args, test_set)

@@ -24,6 +24,7 @@ from sklearn.decomposition import PCA
 from torch import nn
 
 from common import evaluation, pictures
+from common.arguments import convert_paths
 from common.cli import UserError, atomic_path, read_json, start_script
 from common.data import Dataset, open_split, ordered
 from common.run import get_device
@@ -48,13 +49,14 @@ class Args:
 
 
 def draw_components(path: Path, z: np.ndarray, episode: np.ndarray, frame: np.ndarray) -> None:
-    """Draws the first three principal components of z (N, d_z) over the first, middle and last episode."""
-    pca = PCA(3).fit(z)
+    """Draws up to three principal components of z (N, d_z) over the first, middle and last episode."""
+    pca = PCA(min(3, *z.shape)).fit(z)
     chosen = sorted({0, episode[-1] // 2, episode[-1]})
     figure, axes = pictures.plt.subplots(len(chosen), 1, figsize=(8, 2 * len(chosen)), squeeze=False)
     for axis, number in zip(axes.flat, chosen):
         here = episode == number
-        axis.plot(frame[here], pca.transform(z[here]), label=["component 1", "component 2", "component 3"])
+        for rank, component in enumerate(pca.transform(z[here]).T, start=1):
+            axis.plot(frame[here], component, label=f"component {rank}")
         axis.set(title=f"episode {number}", xlabel="frame")
         axis.grid(alpha=0.3)
     axes[0, 0].legend(loc="upper right", fontsize="small")
@@ -106,12 +108,15 @@ def open_splits(run: Path, run_args: Any, fields: list[str]) -> list[Dataset]:
 
 
 def main(args: Args) -> None:
+    convert_paths(args)
     device = get_device(args.device)
     module, run_args, model, size = load_run(args.run, args.device)
     model.to(device, memory_format=torch.channels_last)
     changes = {name: value for name in ("env", "mask_source", "data_dir") if (value := getattr(args, name))}
     run_args = replace(run_args, **changes)
     folder = args.run / "latents" / run_args.env
+    if not (source := run_args.data_dir / run_args.env).exists():
+        raise UserError(f"{source.absolute()} is missing; give the --data-dir that has the dataset {run_args.env}")
     datasets = open_splits(args.run, run_args, module.FIELDS)
     for dataset in datasets:
         if dataset.image_size != size:

@@ -23,6 +23,7 @@ from typing import Any
 
 import tyro
 
+from common.arguments import convert_paths
 from common.cli import UserError, keep_settings, start_script
 from common.tasks import TASKS
 from compat import legacy
@@ -105,6 +106,7 @@ def summarise(args: Settings | Authors, folder: Path) -> None:
 
 
 def main(args: Source) -> None:
+    convert_paths(args)
     if isinstance(args, legacy.Legacy):
         legacy.convert(args)
         return
@@ -126,8 +128,10 @@ def main(args: Source) -> None:
         settings |= resume.describe_sources(settings, args.data_dir)
         if args.add:
             adding.add(folder, settings, partial(make, args), args.inherited)
-        elif resume.must_restart(folder, meta, settings) or not resume.is_complete(folder, meta):
+        elif resume.must_restart(folder, meta, settings):
             make(args, folder, settings)
+        elif not resume.is_complete(folder, meta):
+            make(replace(args, **resume.former_settings(folder, meta)), folder, settings)
     summarise(args, folder)
 
 

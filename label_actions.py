@@ -34,6 +34,7 @@ from sklearn.kernel_approximation import Nystroem
 from sklearn.model_selection import GroupKFold
 
 from common import pictures
+from common.arguments import convert_paths
 from common.cli import UserError, atomic_path, read_json, start_script, write_json
 from common.data import Dataset, open_split
 from common.device import get_device
@@ -368,6 +369,10 @@ def label(
     variance = used.var(0, dtype=np.float64).mean()
     draw_actions(path.with_suffix(".png"), joined, reported, predicted)
     notes = aligned.describe([train_set, test_set, *others])
+    borrowed_by_dataset = np.split(joined.borrowed, np.searchsorted(joined.borrowed, joined.shard_start[2:-1]))
+    for other, t in zip(others, borrowed_by_dataset) if len(labelled) else ():
+        alone = fit_decoder(joined, codes, stretches_of(t, MAX_SAMPLES), features, penalty)
+        notes += borrowed.disagreements(train_set, other, features(joined, codes, reported) @ alone, true)
     if features.blur is not None:  # latent actions tell no pose
         code = codes[features.blur]
         for t in sources:
@@ -426,6 +431,7 @@ def chosen_code(args: Args, train_set: Dataset) -> str | None:
 
 
 def main(args: Args) -> None:
+    convert_paths(args)
     device = get_device(args.device)
     fields = ["frames", "masks"]
     source = None

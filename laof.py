@@ -541,12 +541,12 @@ def train(
 def train_lam(run: Run, args: Args, model: nn.Module, batches: Batches, train_set: Dataset, test_set: Dataset) -> None:
     """Stage 1: a latent action model, from video alone; and how well a linear probe reads the true actions from it."""
     device = next(model.parameters()).device
+    latents = partial(encode, model, args=args)
 
     def draw() -> None:
         pictures.held_out(run.dir / "world_model.png", partial(world_model, model, args=args), test_set, FIELDS, device)
 
     def probe(max_samples: int = 10 * args.probe_size, control: bool = True) -> dict[str, Any]:
-        latents = partial(encode, model, args=args)
         return evaluation.probe(latents, train_set, test_set, FIELDS, device, most=max_samples, control=control)
 
     def interim_probe() -> dict[str, Any]:
@@ -557,7 +557,8 @@ def train_lam(run: Run, args: Args, model: nn.Module, batches: Batches, train_se
 
     model.eval()
     draw()  # of an untrained model: so that an error in it shows now, not after training
-    run.once("untrained", probe)
+    with evaluation.calibrated(model, latents, train_set, FIELDS):
+        run.once("untrained", probe)
     train(run, args, "lam", model, partial(lam_loss, model, args=args), batches, interim_probe)
     run.once("trained", probe)
     draw()

@@ -27,7 +27,8 @@ import gymnasium
 import numpy as np
 import tyro
 
-from common.cli import UserError, env_and_presets, in_processes, keep_settings, read_json, write_arrays
+from common.arguments import convert_paths
+from common.cli import UserError, env_and_presets, in_processes, keep_settings, read_json, require_preset, write_arrays
 from common.installation import python_command
 from common.sim.distractors import DistractorConfig
 from common.sim.envs import make_env
@@ -268,12 +269,15 @@ def main(args: Args) -> None:
     from common.data import Dataset
     from common.pictures import contact_sheet
 
+    convert_paths(args)
     args, folder = keep_size(keep_noise(args)), args.data_dir / args.env
     if not (folder / "meta.json").exists() and any(folder.glob("*/*.h5")):
         raise UserError(
             f"{folder} holds files of an earlier version; take another --data-dir, or convert them: "
             f"{python_command('import_data.py')} legacy {args.data_dir} --data-dir NEW"
         )
+    if not (folder / "meta.json").exists():
+        require_preset(args, defaults(args.env, args.quick, args.laptop))
     clips = {}
     for split in SPLITS:  # what is missing (clips, the expert, OpenGL) shows here, or is downloaded once
         env, expert = make_player(args, split)

@@ -4,8 +4,8 @@
     python make_figures.py --compare runs/lapo/cheetah-run/quick/seed1 runs/masklam/cheetah-run/quick/seed1
 
 Runs of your own scripts and settings become rows and lines beside the paper's. What the paper's runs have not stands in
-brackets or titles. Runs with different settings, defaults, data or masks are never averaged; those with --quick are in
-figures/quick/index.md.
+brackets or titles. Runs with different code, settings, defaults, data or masks are never averaged; those with --quick
+are in figures/quick/index.md.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import pandas as pd
 import tyro
 
 from common import pictures
+from common.arguments import convert_paths
 from common.cli import UserError, start_script
 from common.installation import require_extra
 from reports.model_figures import strips, umap_plots
@@ -54,6 +55,9 @@ def make_page(page: Page, runs: pd.DataFrame, args: Args) -> None:
         if versions := [note for note in run.notes if re.fullmatch(r"(data set|masks) \d+", note)]:
             line = f"{run.env}, {run.render}, {', '.join(versions)}: as in {run.folder}/args.json\n"
             page.sections.append(escape_markdown(line))
+    for run in runs.drop_duplicates(["script", "variant", "code"]).itertuples():
+        for note in filter(re.compile(r"code \d+").fullmatch, run.notes):
+            page.sections.append(escape_markdown(f"{run.script}, {note}: as saved in {run.folder}\n"))
     runs = runs[runs.render == "distractors"]
     methods, none = with_settings(runs, "mask-source"), runs[:0]
     for metric in ("normalised_paper", "normalised_data"):
@@ -73,6 +77,7 @@ def make_page(page: Page, runs: pd.DataFrame, args: Args) -> None:
 
 
 def main(args: Args) -> None:
+    convert_paths(args)
     require_extra("figures", "tabulate")
     if args.compare:
         print(compare(args.compare))

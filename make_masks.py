@@ -36,6 +36,7 @@ import tyro
 
 from common import pictures
 from common.advice import mask_kind
+from common.arguments import convert_paths
 from common.cli import UserError, keep_settings, read_json, start_script, write_json
 from common.data import Dataset
 from common.run import get_device
@@ -49,7 +50,14 @@ from segmentation.marks import FIRST_FRAME, Flags, parse_marks, split_flags
 from segmentation.plan import Plan, from_file, from_marks, from_own_masks, keep_added_boxes
 from segmentation.preview import show_boxes
 from segmentation.prompts import Prompts, prompt_settings
-from segmentation.quality import draw_doubtful, report, report_agreement, report_first_shard, report_motion
+from segmentation.quality import (
+    draw_doubtful,
+    report,
+    report_agreement,
+    report_first_shard,
+    report_motion,
+    report_oversized,
+)
 from segmentation.student import load_student, save_student
 from segmentation.teacher import Teacher, choose_frames
 from segmentation.weights import MODEL, checkpoint_digest
@@ -373,12 +381,15 @@ def make_set(args: Args, renders: list[str]) -> None:
     for render in renders:
         splits = [dataset for dataset in finished if dataset.render == render]
         metrics[f"motion/{render}"] = {"still": report_motion(args.name, splits)}
+        if render == "video" and not args.import_dir:
+            metrics[f"sizes/{render}"] = {"oversized": report_oversized(splits)}
     write_json(args.folder / f"{args.name}.quality.json", metrics)
     pictures.contact_sheet(args.folder / f"{args.name}.png", *finished)
     print(f"{args.folder / args.name}.png shows some of the masks")
 
 
 def main(args: Args) -> None:
+    convert_paths(args)
     check_args(args)
     meta = args.folder / "meta.json"
     renders = read_json(meta)["renders"] if meta.exists() else ["distractor"]  # Dataset tells what to do

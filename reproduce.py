@@ -28,6 +28,7 @@ import torch
 import tyro
 
 from common.advice import dataset_gigabytes
+from common.arguments import convert_paths, with_switches
 from common.cli import UserError, read_json, start_script
 from common.data import Dataset
 from common.installation import python_command, require_extra
@@ -155,7 +156,7 @@ def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
 
 
 def render_of(command: str) -> str:
-    return "clean" if "--no-distractors" in command else "distractor"
+    return "clean" if "--no-distractors" in with_switches(command.split(), ["distractors"]) else "distractor"
 
 
 def render_flags(settings: Path, commands: list[str]) -> list[str]:
@@ -360,6 +361,7 @@ def print_table(args: Args) -> None:
 
 
 def main(args: Args, further: list[str]) -> None:
+    convert_paths(args)
     if args.table and not args.dry_run:
         require_extra("figures", "tabulate")
         if args.slurm is not None:

@@ -14,7 +14,7 @@ import tyro
 
 from common.cli import UserError, read_json, start_script, write_json
 
-METRICS = ("core_minutes", "untrained", "trained", "slots", "slot_overlap", "policy-", "idm-", "decoder-")
+METRICS = ("core_minutes", "dead", "untrained", "trained", "slots", "slot_overlap", "policy-", "idm-", "decoder-")
 
 
 @dataclass

@@ -1,6 +1,5 @@
 """Success on Gymnasium-Robotics' Fetch tasks, by the manual's path for a user's own videos.
 
-    pip install gymnasium-robotics==1.4.2
     python -m benchmarks.fetch --task push
     python -m benchmarks.fetch --task push --views 2
     python -m benchmarks.fetch --task push --labels learned --seeds 1 --cameras none all

@@ -5,6 +5,7 @@
     python -m benchmarks.masks nmse --data-dir data/benchmark
 
 Each part makes the data and masks that it lacks, and adds to one record. Times are processor seconds of one thread.
+With --carry, SAM carries the default boxes from one frame; those masks and records have names of their own.
 """
 
 from __future__ import annotations
@@ -69,6 +70,12 @@ class Args:
     davis_dir: Path = Path("data/DAVIS")
     expert_dir: Path | None = None
     record: Path = Path("benchmarks/results/masks_cpu.json")
+    carry: bool = False
+    """measure the masks of make_masks.py --carry yes"""
+
+    @property
+    def masks(self) -> str:
+        return "carried" if self.carry else "sam"
 
 
 def run(command: str, env: str, data_dir: Path, *flags: object) -> dict[str, float]:
@@ -95,8 +102,9 @@ def prepare(args: Args, env: str) -> dict[str, float] | None:
         expert = ["--expert-dir", args.expert_dir] if args.expert_dir and not is_meta_world(env) else []
         command = f"make_dataset.py --quick --renders distractor {DATASETS[env]}"
         run(command, env, args.data_dir, "--davis-dir", args.davis_dir, *expert)
-    is_fresh = not (folder / "sam-labels").exists()
-    cost = run("make_masks.py --distill", env, args.data_dir)
+    is_fresh = not (folder / ("carried.json" if args.carry else "sam-labels")).exists()
+    flags = ["--carry", "yes", "--name", args.masks] if args.carry else []
+    cost = run("make_masks.py --distill", env, args.data_dir, *flags)
     return cost if is_fresh else None
 
 
@@ -150,8 +158,8 @@ def quality(args: Args, env: str) -> dict[str, Any]:
     """The student on the test split, beside SAM's tracking of a sample of it; and the cost of both."""
     cost = prepare(args, env)
     folder = args.data_dir / env
-    test = Dataset(args.data_dir, env, "test", mask_source="sam")
-    students = {"distractor": load_student(folder / "sam.distractor.pt").frozen()}
+    test = Dataset(args.data_dir, env, "test", mask_source=args.masks)
+    students = {"distractor": load_student(folder / f"{args.masks}.distractor.pt").frozen()}
     start = time.process_time()
     masks = np.concatenate([with_student(students, test, number, "distractor") for number in range(len(test.shards))])
     frames_per_second = len(masks) / (time.process_time() - start)
@@ -159,12 +167,12 @@ def quality(args: Args, env: str) -> dict[str, Any]:
     t, tracked, seconds = track_sample(test)
     frames = len(masks) + int(Dataset(args.data_dir, env, "train").shard_start[-1])
     metrics = {
-        "settings": test.meta["sam masks"],
+        "settings": test.meta[f"{args.masks} masks"],
         "frames": frames,
         "student": summary(iou(masks, truth)),
         "student_on_sample": summary(iou(masks[t], truth[t])),
         "sam_on_sample": summary(iou(tracked, truth[t])),
-        "agreement": read_json(folder / "sam.quality.json")["agreement/distractor"],
+        "agreement": read_json(folder / f"{args.masks}.quality.json")["agreement/distractor"],
         "student_frames_per_second": frames_per_second,
         "sam_seconds_per_frame": seconds,
     }
@@ -193,7 +201,7 @@ def memory(args: Args, env: str) -> dict[str, Any]:
                 (folder / split).mkdir()
                 for number in range(shards[split]):
                     (folder / split / f"{number:05d}.h5").symlink_to(source / split / f"{number % count:05d}.h5")
-            cost = run("make_masks.py", env, folder.parent, "--student", source / "sam.distractor.pt")
+            cost = run("make_masks.py", env, folder.parent, "--student", source / f"{args.masks}.distractor.pt")
             metrics[f"{copies * frames} frames"] = cost
     return metrics
 
@@ -202,7 +210,7 @@ def nmse(args: Args, env: str) -> dict[str, Any]:
     """MaskLAM's first stage with the simulator's masks and with distilled ones, seeds 1 to 3."""
     prepare(args, env)
     runs = []
-    for masks, seed in itertools.product(("gt", "sam"), (1, 2, 3)):
+    for masks, seed in itertools.product(("gt", args.masks), (1, 2, 3)):
         command = f"{MASKLAM} --mask-source {masks} --variant {masks} --seed {seed}"
         run(command, env, args.data_dir, "--runs-dir", args.runs_dir)
         result = read_json(args.runs_dir / "masklam" / env / masks / f"seed{seed}/result.json")
@@ -222,14 +230,14 @@ def main(args: Args) -> None:
     commit = subprocess.check_output(["git", "describe", "--always", "--dirty"], text=True).strip()
     for env in args.env or tasks:
         entry = {
-            "command": f"python -m benchmarks.masks {args.part} --env {env}",
+            "command": f"python -m benchmarks.masks {args.part} --env {env}" + (" --carry" if args.carry else ""),
             "commit": commit,
             "machine": machine(torch.device("cpu")),
             "torch": torch.__version__,
         } | measure(args, env)
         print(entry, flush=True)
         record = read_json(args.record) if args.record.exists() else {}
-        record.setdefault(args.part, {})[env] = entry
+        record.setdefault(f"{args.part}, carried" if args.carry else args.part, {})[env] = entry
         write_json(args.record, record)
 
 

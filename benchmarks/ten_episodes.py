@@ -24,6 +24,7 @@ import pandas as pd
 import tyro
 
 from benchmarks.few_labels import count_labels
+from common import pictures
 from common.cli import UserError, read_json, start_script, write_json
 from common.data import Dataset
 from common.installation import ROOT
@@ -88,6 +89,12 @@ class Args:
     """a JSON file to add the results to; the tables then show all that it holds"""
     hard_seeds: tuple[int, ...] = ()
     """further seeds for reach, push, pick-place and peg-insert-side"""
+    figure: Path | None = None
+    """an image file for success against the number of labelled episodes"""
+
+    def __post_init__(self) -> None:
+        if self.hard_seeds is None or isinstance(self.hard_seeds, Path):  # releases have had either in this position
+            self.figure, self.hard_seeds = self.hard_seeds, ()
 
 
 def seeds_and_tasks(args: Args) -> list[tuple[int, str]]:
@@ -215,6 +222,22 @@ def table(runs: pd.DataFrame) -> str:
     return cells[[name for name in ("task", *LABELS, "paper") if name in cells]].fillna("").to_markdown(index=False)
 
 
+def draw_budgets(path: Path, runs: pd.DataFrame) -> None:
+    """Success against labelled episodes, for the tasks and sources that have several budgets."""
+    figure, axis = pictures.plt.subplots(figsize=(5.5, 3.5))
+    for (task, labels), group in runs.groupby(["task", "labels"]):
+        if group.episodes.nunique() > 1:
+            (line,) = axis.plot(100 * group.groupby("episodes").success_rate.mean(), label=f"{task}: {labels}")
+            axis.scatter(group.episodes, 100 * group.success_rate, s=12, color=line.get_color())
+    budgets = sorted(set(runs.episodes))
+    axis.set(xscale="log", xlabel="labelled episodes", ylabel="success (%)", ylim=(-3, 103))
+    axis.set_xticks(budgets, map(str, budgets))
+    axis.minorticks_off()
+    axis.grid(alpha=0.3)
+    axis.legend(title="mean, and each seed")
+    pictures.save(figure, path)
+
+
 def key(row: dict[str, Any]) -> tuple[Any, ...]:
     return row["task"], row["labels"], row["episodes"], row["seed"]
 
@@ -253,6 +276,8 @@ def main(args: Args) -> None:
     runs = pd.DataFrame(rows.values())
     for episodes, group in runs.groupby("episodes"):
         print(f"\nSuccess in percent from {episodes} labelled episodes, with held-out backgrounds:\n\n{table(group)}")
+    if args.figure:
+        draw_budgets(args.figure, runs[runs.episodes > 0])
 
 
 if __name__ == "__main__":

@@ -7,7 +7,7 @@ from typing import Any
 
 import torch
 
-from common.cli import read_json
+from common.cli import UserError, read_json
 from common.installation import python_command
 from common.tasks import get_task, is_meta_world
 
@@ -49,7 +49,12 @@ def no_dataset(folder: Path, quick: bool) -> str:
     convert = f"`{python_command('import_data.py', 'legacy', str(folder.parent))} --data-dir NEW`"
     if any(folder.glob("*/*.h5")):
         return f"{folder} has shards but no meta.json; if an earlier version made it, convert it with {convert}"
-    gigabytes = dataset_gigabytes(folder.name, quick=False)
+    try:
+        gigabytes = dataset_gigabytes(folder.name, quick=False)
+    except UserError as error:
+        raise UserError(
+            f"{folder.absolute()} has no meta.json; if it is elsewhere, give --data-dir. {error}"
+        ) from error
     small = f"`{command('make_dataset.py', folder, '--quick', '--backgrounds', 'synthetic')}` (minutes, 0.5 GB)"
     full = f"`{command('make_dataset.py', folder)}` (the paper's size: {gigabytes} GB, days on a few cores)"
     ways = f"{full} or {small}" if torch.cuda.is_available() and not quick else f"{small} or {full}"

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import builtins
 import contextlib
+import dataclasses
 import errno
 import json
 import multiprocessing
@@ -20,10 +22,12 @@ import h5py
 import numpy as np
 from tqdm import tqdm
 
+from common.arguments import PRESETS, given_fields, switches_of, with_switches
 from common.system import end_on_interrupt, end_with_parent
 
 ABANDONED = 3600  # seconds after which a temporary file is one that a killed process left
 NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.ENOTSUP, 524)  # how flock fails; 524 is the kernel's own ENOTSUPP
+NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 # Released copies of these scripts leave `start_script` to the import of this module, at its end.
 TOOLS = ("export_latents", "import_data", "label_actions", "make_figures", "make_masks", "reproduce")
 
@@ -48,6 +52,19 @@ def sync(path: Path) -> None:
 
 
 @contextlib.contextmanager
+def writing(path: Path) -> Iterator[None]:
+    """Within it, a full disk is a UserError that names the file, also if a library wraps the error in its own."""
+    try:
+        yield
+    except (OSError, RuntimeError) as error:
+        for cause in (error, error.__context__):
+            if isinstance(cause, OSError) and cause.errno in NO_ROOM:
+                advice = "make room, and run the same command to resume"
+                raise UserError(f"{path} cannot be written ({os.strerror(cause.errno)}); {advice}") from error
+        raise
+
+
+@contextlib.contextmanager
 def atomic_path(path: Path) -> Iterator[Path]:
     """A path to write to, which is renamed to `path` when the block ends well: no half-written file has its name."""
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -57,9 +74,10 @@ def atomic_path(path: Path) -> Iterator[Path]:
                 left.unlink()
     temporary = path.with_name(f".{secrets.token_hex(4)}.{path.name}")
     try:
-        yield temporary
-        sync(temporary)
-        os.replace(temporary, path)
+        with writing(path):
+            yield temporary
+            sync(temporary)
+            os.replace(temporary, path)
     finally:
         temporary.unlink(missing_ok=True)
 
@@ -122,11 +140,32 @@ def in_processes(work: Callable[..., Any], jobs: list[tuple[Any, ...]], workers:
 
 
 def start_script() -> None:
-    """Sets the process up as a command: Ctrl-C ends it at once, and figures need no display."""
+    """Sets the process up as a command: switches take values, Ctrl-C ends it at once, and figures need no display."""
     import matplotlib  # only here: workers that draw nothing import this module
 
-    end_on_interrupt()
-    matplotlib.use("Agg")
+    sys.argv[1:] = with_switches(sys.argv[1:], switches_of(sys.modules["__main__"]))
+    is_interactive = hasattr(builtins, "__IPYTHON__") or hasattr(sys, "ps1") or sys.flags.inspect
+    if not is_interactive:  # else the process outlives the script
+        end_on_interrupt()
+        matplotlib.use("Agg")
+
+
+def has_switch(argv: list[str], name: str) -> bool:
+    """Whether a command line turns a switch on. Its last mention counts."""
+    mentions = [word for word in with_switches(argv, [name]) if word in (f"--{name}", f"--no-{name}")]
+    return mentions[-1:] == [f"--{name}"]
+
+
+def require_preset(args: Any, default: Any) -> None:
+    """UserError for `Args(laptop=True)`, which names a preset but has few of its values. default: the preset's."""
+    plain = {field.name: field.default for field in dataclasses.fields(args)}
+    changed = [name for name in plain.keys() - {"env", *PRESETS} if getattr(default, name) != plain[name]]
+    missing = [name for name in changed if getattr(args, name) == plain[name] and name not in given_fields(sys.argv)]
+    for preset in PRESETS:
+        if getattr(args, preset, False) and 2 * len(missing) > len(changed):
+            flags = "quick=True" if preset == "quick" else "quick=False, laptop=True"
+            remedy = f"dataclasses.replace(defaults({args.env!r}, {flags}), ...)"
+            raise UserError(f"Args({preset}=True) does not apply the preset; use {remedy}")
 
 
 def env_and_quick(argv: list[str], env: str) -> tuple[str, bool]:
@@ -138,17 +177,17 @@ def env_and_quick(argv: list[str], env: str) -> tuple[str, bool]:
         start_script()
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("--env", default=env)
-    parser.add_argument("--quick", action="store_true")
     chosen, _ = parser.parse_known_args(argv)
-    return chosen.env, chosen.quick
+    return chosen.env, has_switch(argv, "quick")
 
 
 def env_and_presets(argv: list[str], env: str) -> tuple[str, bool, bool]:
     """As `env_and_quick`, and whether the command line has --laptop. UserError if it has both presets."""
     env, quick = env_and_quick(argv, env)
-    if quick and "--laptop" in argv:
+    laptop = has_switch(argv, "laptop")
+    if quick and laptop:
         raise UserError("--quick and --laptop are two presets; give one of them")
-    return env, quick, "--laptop" in argv
+    return env, quick, laptop
 
 
 if Path(getattr(sys.modules["__main__"], "__file__", None) or "").stem in TOOLS:

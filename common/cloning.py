@@ -25,6 +25,8 @@ def check(args: Any, is_used: bool, switch: str) -> None:
     for name in ("history", "policy_batch_size"):
         if (value := getattr(args, name)) is not None and value < 1:
             raise UserError(f"--{name.replace('_', '-')} {value}: must be at least 1")
+    if getattr(args, "decode_first", False) and args.stages == "all" and args.batch_size < 2:
+        raise UserError(f"--batch-size {args.batch_size}: the batch norm of --decode-first needs at least 2")
     if not is_used and (args.crop or args.policy_batch_size or args.history != evaluation.HISTORY):
         neutral = f"--no-crop --history {evaluation.HISTORY} --policy-batch-size None"
         raise UserError(f"--crop, --history and --policy-batch-size need {switch}; without it, give {neutral}")

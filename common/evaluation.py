@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -13,7 +13,7 @@ from unittest import mock
 import gymnasium
 import numpy as np
 import torch
-from torch import Tensor
+from torch import Tensor, nn
 from tqdm import tqdm
 
 from common.cli import UserError
@@ -26,8 +26,11 @@ from common.tasks import TASKS
 SEED = 0xE7A1  # of the evaluation episodes: the same for all methods and training seeds, and no data set has it
 # Least squares on n samples of d dimensions inflates the test error by about d / (n - d): a quarter at n = 5 d.
 MIN_SAMPLES_PER_DIMENSION = 5
+FINAL_SAMPLES_PER_DIMENSION = 11  # a tenth, for an NMSE that goes into tables
+COLLAPSED = 1e-4  # standard deviation of z, relative to its size
+CALIBRATION_BATCHES, CALIBRATION_BATCH_SIZE = 4, 128
 VIDEO_EPISODES = 4
-HISTORY = 3  # frames that a policy sees, unless its script has --history
+HISTORY = 3  # frames that a policy sees, unless it has a `history`
 MIN_VARIANCE = 1e-10  # of actions in [-1, 1]; less is rounding
 
 
@@ -42,12 +45,36 @@ def outputs(
 ) -> Tensor:
     """`function` (B, ...) of the transitions t (N,), sorted: float32 (N, ...) on the CPU. progress: a bar's title."""
     torch.manual_seed(SEED)  # for a method that draws random numbers; training sets its own seed in every update
-    results = []
+    results, done = torch.empty(0), 0
     with autocast(device), tqdm(None, progress, len(t), unit="frame", disable=None if progress else True) as bar:
         for batch in ordered(dataset, fields, t, device):
-            results.append(function(batch).float().cpu())
-            bar.update(len(results[-1]))
-    return torch.cat(results)
+            rows = function(batch).float().cpu()
+            if not done:
+                results = rows.new_empty(len(t), *rows.shape[1:])
+            results[done : done + len(rows)] = rows
+            done += len(rows)
+            bar.update(len(rows))
+    return results[:done]
+
+
+@contextlib.contextmanager
+def calibrated(
+    model: nn.Module, encode: Callable[[Batch], Tensor], train_set: Dataset, fields: Iterable[str]
+) -> Iterator[None]:
+    """Within it, the model's untrained batch norms have the statistics of the train split. It is unchanged after."""
+    norms = [module for module in model.modules() if isinstance(module, nn.modules.batchnorm._BatchNorm)]
+    momenta = {norm: norm.momentum for norm in norms if norm.track_running_stats and not norm.running_mean.cpu().any()}
+    rng = np.random.default_rng(SEED)
+    for number in range(CALIBRATION_BATCHES if momenta else 0):
+        for norm in momenta:
+            norm.train().momentum = 1 / (number + 1)  # the mean over the batches
+        t = np.sort(rng.choice(train_set.transitions, CALIBRATION_BATCH_SIZE))
+        outputs(encode, train_set, fields, t, next(model.parameters()).device)
+    model.eval()
+    yield
+    for norm, momentum in momenta.items():
+        norm.reset_running_stats()
+        norm.momentum = momentum
 
 
 def not_measured(name: str, reason: str) -> dict[str, Any]:
@@ -64,7 +91,9 @@ def relative_error(name: str, error: float, variance: float, split: str) -> dict
     return {name: float(error / variance)}
 
 
-def nmse(x: Tensor, y: Tensor, x_test: Tensor, y_test: Tensor, variance: float) -> dict[str, Any]:
+def nmse(
+    x: Tensor, y: Tensor, x_test: Tensor, y_test: Tensor, variance: float, is_final: bool = True
+) -> dict[str, Any]:
     """Error of a linear map from latent actions x (N, d_z) to true ones y (N, A), fitted on the first two.
 
     Mean squared error over transitions and dimensions, relative to the train actions' variance: 1 is the mean action's.
@@ -77,12 +106,22 @@ def nmse(x: Tensor, y: Tensor, x_test: Tensor, y_test: Tensor, variance: float) 
     weights = torch.linalg.lstsq(x - mean_x, y - mean_y, driver="gelsd").solution
     error = ((x_test - mean_x) @ weights + mean_y - y_test).square().mean(0) / variance
     metrics = {"nmse": error.mean().item(), "nmse_per_dimension": error.tolist()}
-    if len(x) < (needed := MIN_SAMPLES_PER_DIMENSION * x.shape[1]):
+    samples, dimensions = x.shape
+    if samples < (needed := dimensions * (FINAL_SAMPLES_PER_DIMENSION if is_final else MIN_SAMPLES_PER_DIMENSION)):
+        excess = f", about {dimensions / (samples - dimensions):.0%} too high" if samples >= 2 * dimensions else ""
         metrics["warning"] = (
-            f"NMSE is unreliable: the probe has {len(x):,} samples, and {x.shape[1]} dimensions need {needed:,} "
-            "(raise --probe-size, add data or lower --latent-dim)"
+            f"NMSE is unreliable{excess}: the probe has {samples:,} samples, and {dimensions} dimensions need "
+            f"{needed:,} (raise --probe-size, add data or lower --latent-dim)"
         )
     return metrics
+
+
+def collapse(z: Tensor) -> dict[str, Any]:
+    """A warning if the latent actions (N, d_z) are all the same. A linear probe would still read their rounding."""
+    if len(z) > 1 and z.std(0).norm() <= COLLAPSED * z.mean(0).norm():
+        cause = "z is the same for all transitions, so its metrics mean nothing"
+        return {"collapsed": True, "warning": f"the model has collapsed: {cause}; try a lower --lam-lr"}
+    return {}
 
 
 def action_variance(train_set: Dataset) -> float:
@@ -150,7 +189,7 @@ def probe(
 ) -> dict[str, Any]:
     """`nmse` and `shares` of a model as it is now, if there are actions and masks, from `most` transitions a split.
 
-    control: also `nmse_without_future`, of a second probe on latent actions that saw nothing after time t.
+    control: for a final result; also `collapse`, and `nmse_without_future` of a z that saw nothing after time t.
     """
 
     def linear_probe(function: Callable[[Batch], Tensor]) -> dict[str, Any]:
@@ -160,7 +199,7 @@ def probe(
         for dataset in (train_set, test_set):
             t = dataset.some(most, labelled=True)
             pairs += [outputs(function, dataset, fields, t, device), torch.from_numpy(dataset.rows["action"][t])]
-        return nmse(*pairs, action_variance(train_set))
+        return nmse(*pairs, action_variance(train_set), is_final=control)
 
     found: dict[str, Any] = {}
     if "action" in train_set.rows:
@@ -172,6 +211,8 @@ def probe(
                 found |= not_measured("nmse_without_future", blind["nmse_reason"])
     if test_set.has_masks:
         found |= shares(encode, test_set, fields, device, pairs=min(most // 10, 1000))
+    if control:
+        found |= collapse(outputs(encode, train_set, fields, train_set.some(min(most, 128)), device))
     return found
 
 
@@ -211,16 +252,23 @@ def episode_seed(episode: int, eval_seed: int) -> int:
     return int(np.random.SeedSequence([SEED, episode, eval_seed]).generate_state(1)[0])
 
 
+def history_of(act: Callable[[Tensor], Tensor], default: int = HISTORY) -> int:
+    """How many of the most recent frames a policy, or a method of one, is handed."""
+    history = getattr(getattr(act, "__self__", act), "history", None)
+    return history if type(history) is int else default
+
+
 def rollout(
     act: Callable[[Tensor], Tensor], test_set: Dataset, args: Any, device: torch.device, video: Path | None = None
 ) -> dict[str, Any]:
     """Plays --eval-episodes episodes on held-out backgrounds, --eval-envs side by side, a process each.
 
-    act: uint8 frames (N, --history, H, W, 3), the newest last, to actions (N, A). Returns the returns, their mean, on
+    act: uint8 frames (N, history, H, W, 3), the newest last, to actions (N, A). Returns the returns, their mean, on
     Meta-World the success rate, and `normalised`. No simulator goes on from recorded videos: there it is `open_loop`.
     video: the file in which to save the first episodes.
     """
-    history = getattr(args, "history", HISTORY)
+    # A function around the policy of --decode-first cannot be asked. In other scripts, --history is the user's own.
+    history = history_of(act, args.history if getattr(args, "decode_first", False) else HISTORY)
     if test_set.render == "video":
         return open_loop(act, test_set, device, history)
     from common.intervals import mean_interval, rate_interval  # only here: SciPy and PyAV are slow to import

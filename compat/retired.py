@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import resource
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pandas as pd
@@ -84,3 +85,8 @@ def held_recordings(meta: Meta, listing: Rows, end: dict[str, int], settings: Me
         if is_same_source(entry, settings)
         for row in rows_between(rows_between(listing, START, end), entry["first_episodes"], own_end)
     }
+
+
+def history_of(run_args: dict[str, Any]) -> int:
+    """The --history of a run. `common.evaluation.history_of` asks the policy instead."""
+    return run_args.get("history", 3)

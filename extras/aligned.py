@@ -192,6 +192,15 @@ class Relit(Dataset):
         return windows
 
 
+def relit(frames: np.ndarray, scene: Scene) -> np.ndarray:
+    """The frames of one episode, as `Relit` would read them."""
+    if not scene.has_edges:
+        return frames
+    some = frames[np.linspace(0, len(frames) - 1, PROBES).astype(np.int64)]
+    warp = scene.register(background(some, np.zeros(some.shape[:3], bool)))
+    return np.stack([scene.relit(frame, warp) for frame in frames])
+
+
 def shapes_note(dataset: Dataset) -> str:
     """A sentence on the recordings' shapes, if their aspect ratios differ."""
     imports = [dataset.meta, *dataset.meta.get("added", [])]

@@ -28,6 +28,7 @@ from extras.sources import source_file
 
 MAX_RANGE_RATIO = 8  # of two datasets' ranges of a column; centimeters and millimeters differ by more
 DOUBTFUL_RANGE_RATIO = 2
+MIN_OFFSET = 0.05  # between the labels of two datasets, as a share of the range, that gets a warning
 
 
 def columns_by_name(dataset: Dataset) -> dict[str, Column]:
@@ -157,6 +158,25 @@ def align(other: Dataset, scene: Scene) -> Aligned:
             "If robot and camera are the same nonetheless, add --no-align"
         )
     return moved
+
+
+def disagreements(own: Dataset, other: Dataset, predicted: np.ndarray, true: np.ndarray) -> list[str]:
+    """Warnings of columns in which a decoder from the other's labels misses the own ones (N, A) by a constant."""
+    columns = action_columns.from_meta(own.meta)
+    guesses, truths = (action_columns.decode(columns, each) for each in (predicted, true))
+    warnings = []
+    for column in (column for column in columns if column.kind in ("continuous", "angle")):
+        errors, width = guesses[column.name] - truths[column.name], column.high - column.low
+        if column.kind == "angle":
+            errors = (errors + width / 2) % width - width / 2
+        low, offset, high = np.quantile(errors, [0.25, 0.5, 0.75])
+        if abs(offset) > max(2 * (high - low), MIN_OFFSET * width):
+            warnings.append(
+                f"warning: {other.folder.parent} and {own.folder.parent} disagree on {column.name}: for the same "
+                f"motion, the borrowed labels differ by {offset:+.3g}. If the robot was recalibrated between them, "
+                "correct the logs and import them again, or leave this dataset out of --labels-from"
+            )
+    return warnings
 
 
 def checksum(dataset: Dataset) -> int:

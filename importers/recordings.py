@@ -57,6 +57,9 @@ class Settings:
     us, ns), as in stamp:ms; none matches them by position. None: inferred"""
     log_start: float | None = None
     """seconds from the first frame to the first row of --actions, negative if the log began earlier; None: inferred"""
+    log_gaps: Literal["drop", "rest"] | None = None
+    """what a pause in a steady log of --actions means. drop: the logger stalled, and these frames are left out; rest:
+    nothing happened, so columns that are summed are 0 and others keep their value. None: drop"""
     action_shift: Annotated[Shift | None, tyro.conf.arg(metavar="ROWS")] = None
     """row t + shift of the actions leads from frame t to t+1: 1 if row t is the pose in frame t, as in a log of joint
     states. From -9 to 9; None: that of the arrays' layout, or 0"""
@@ -110,6 +113,8 @@ class Settings:
             raise UserError("--log-start is a number of seconds, and needs a time column")
         if not self.actions and (self.time_column or self.log_start is not None):
             raise UserError("--time-column and --log-start need --actions")
+        if self.log_gaps and (not self.actions or self.time_column == "none"):
+            raise UserError("--log-gaps needs --actions with a time column")
         self.episode_range()
 
     def episode_range(self) -> range:

@@ -7,9 +7,11 @@ import difflib
 import functools
 from collections.abc import Collection, Iterable
 
+from common.arguments import field_name
 from common.cli import UserError
 from common.installation import ROOT
-from common.run.saved_script import flags_of, parse
+from common.run.own_modules import parse
+from common.run.saved_script import flags_of
 
 METHOD_SCRIPTS = ("lapo.py", "masklam.py", "laom_labels.py", "laof.py", "lapo_slots.py", "linear_lam.py")
 # The files that declare each built-in script's flags. They are parsed, since importing them needs their extras.
@@ -27,11 +29,6 @@ def declared(script: str) -> set[str]:
             texts = [str(node.value) for node in ast.walk(field.annotation) if isinstance(node, ast.Constant)]
             names |= {name, *(field_name(text) for text in texts if text.startswith("--"))}
     return names
-
-
-def field_name(word: str) -> str:
-    """The field that a word such as --no-loss-mask or --probe-size=7 sets."""
-    return word.partition("=")[0][2:].replace("-", "_").removeprefix("no_")
 
 
 def check_flags(scripts: Collection[str], words: list[str]) -> None:

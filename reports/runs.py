@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
-import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -12,7 +12,10 @@ import pandas as pd
 
 from common.cli import UserError, read_json
 from common.installation import python_command
-from common.run import read_metrics
+from common.run import dead_stages, read_metrics
+from common.run.begun import split_difference
+from common.run.own_modules import modules_of, parse
+from common.run.saved_script import code_of, flags_of, is_released
 from reports.paper import ABLATIONS, METHODS, SUITES
 
 METRICS = {  # name in result.json: in tables
@@ -45,17 +48,18 @@ ORDER = [*METHODS, "BC", "IDM", *ABLATIONS]
 KNOWN = {one.partition("=")[0] for _, settings in NAMES for one in settings} | set(SWEEPS)  # others are notes
 
 
-def split_difference(difference: str, names: Iterable[str]) -> list[str]:
-    """Splits quick_mask-source=my_masks_augment into its settings. names: the script's arguments."""
-    flags = "|".join(re.escape(name.replace("_", "-")) for name in names)
-    return re.split(f"_(?=no-|input-|latent-tanh|[^_]+=|(?:{flags})(?:_|$))", difference)
-
-
 def defaults_of(saved: dict[str, Any], difference: list[str]) -> dict[str, Any]:
     """The settings of an args.json that the run's name leaves out, by flag: its script's defaults, and paths."""
     named = {setting.partition("=")[0] for setting in difference} | {"env", "seed", "distractors"}
     flags = {name.replace("_", "-"): value for name, value in saved.items() if not name.startswith("data.")}
     return {flag: value for flag, value in flags.items() if named.isdisjoint({flag, f"no-{flag}"})}
+
+
+def describe_code(script: Path) -> dict[str, Any]:
+    """A hash of what a run's saved code does, apart from its flags; and whether all of that code was released."""
+    files = [script, *modules_of(script, script.parent).values()] if script.exists() else []
+    code = "".join(code_of(path, flags_of(parse(path))) for path in files)
+    return {"code": hashlib.sha256(code.encode()).hexdigest(), "is_released": all(map(is_released, files))}
 
 
 def read_run(folder: Path) -> dict[str, Any]:
@@ -83,6 +87,8 @@ def read_run(folder: Path) -> dict[str, Any]:
     notes += [f"labels={labels}"] if labels != usual else []
     notes += [f"converted from {result['converted_from']}"] if "converted_from" in result else []
     notes += sorted(settings - known)
+    dead = list(dead_stages(metrics).values())
+    notes += ["dead"] if dead else ["collapsed"] if result.get("trained", {}).get("collapsed") else []
     mask_source = args.get("mask_source", "gt")
     distilled = any(recipe.get("distilled") for recipe in masks.values())
     if mask_source == ("sam-distilled" if distilled else "sam-tracked"):  # reproduce.py's names for the two kinds
@@ -102,6 +108,9 @@ def read_run(folder: Path) -> dict[str, Any]:
         "render": "distractors" if args["distractors"] else "clean",
         "seed": args["seed"],
         "quick": args["quick"],
+        "variant": args["variant"],
+        **describe_code(folder / f"{result['script']}.py"),
+        "dead": dead,
         "settings": known,
         "notes": notes,
         "defaults": defaults_of(own, difference),
@@ -149,20 +158,32 @@ def note_versions(runs: pd.DataFrame, column: str, name: str, by: list[str]) -> 
 
 
 def with_distinct_notes(runs: pd.DataFrame) -> pd.DataFrame:
-    """Adds notes so that runs with different defaults, masks or data never have the same label."""
+    """Adds notes so that runs with different code, defaults, masks or data never have the same label."""
     runs = runs.assign(notes=runs.notes.map(list))
     note_defaults(runs)
+    runs["code"] = runs.code.mask(runs.code.isin(runs.code[runs.is_released]), "")  # releases keep a method as it is
+    note_versions(runs, "code", "code", by=["script", "quick", "variant"])
     note_versions(runs, "masks", "masks", by=["env", "quick", "render", "data", "mask_source", "distilled"])
     note_versions(runs, "data", "data set", by=["env", "quick"])
     return runs
 
 
+def run_folders(runs_dir: Path) -> list[Path]:
+    """Those with a result. A variant may have slashes, but another --runs-dir inside this one does not count."""
+    paths = set(runs_dir.glob("*/*/*/seed*/result.json"))
+    for path in runs_dir.glob("*/*/*/*/**/seed*/result.json"):
+        script, env, *_ = path.relative_to(runs_dir).parts
+        if path.with_name(f"{script}.py").exists() and env != script:
+            paths.add(path)
+    return [path.parent for path in sorted(paths)]
+
+
 def read_runs(folder: Path) -> pd.DataFrame:
     """All runs with a result, with notes on what sets them apart."""
     rows = []
-    for path in sorted(folder.glob("*/*/*/seed*/result.json")):
+    for run in run_folders(folder):
         try:
-            rows.append(read_run(path.parent))
+            rows.append(read_run(run))
         except UserError as error:
             print(f"left out: {error}")
     if not rows:

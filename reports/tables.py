@@ -39,8 +39,9 @@ def score_tables(page: Page, runs: pd.DataFrame) -> None:
 
 
 def probe_warnings(runs: pd.DataFrame) -> list[str]:
-    """A line of Markdown for each run whose linear probe had too few samples, and for each metric that says nothing."""
+    """A line of Markdown for each run whose training or probe is in doubt, and for each metric that says nothing."""
     lines = [f"{run.folder}: {run.warning}" for run in runs.dropna(subset="warning").itertuples()]
+    lines += [f"{run.folder}: {warning}" for run in runs.itertuples() for warning in run.dead]
     for column in runs.columns[runs.columns.str.endswith("_reason")]:
         for folder, reason in runs.set_index("folder")[column].dropna().items():
             lines.append(f"{folder}: {column.removesuffix('_reason')} was not measured: {reason}")

@@ -11,6 +11,8 @@ from torch import Tensor
 from common import pictures
 from common.data import Dataset, normalise, open_arrays
 from common.masks import count_pixels, iou
+from extras.aligned import MAX_NAMES
+from extras.sources import recording_names
 from segmentation.distill import agreement
 from segmentation.motion import draw_clips, report_still, sample_clips
 from segmentation.student import Student
@@ -21,6 +23,7 @@ GOOD_AGREEMENT = 0.75  # median IoU with SAM on held-out episodes
 MAX_DROPPED = 0.4  # share of SAM's labels
 SAMPLE = 1000  # frames of a split among which the doubtful ones are sought
 COLUMNS = 8
+OVERSIZED = 1.6  # times the usual area: a mask of the agent and something else
 
 
 def stored_masks(dataset: Dataset) -> dict[int, np.ndarray]:
@@ -38,6 +41,35 @@ def report_motion(name: str, splits: list[Dataset]) -> float:
     """Warns if the masks of one render stand still while something else moves. Returns the share of such episodes."""
     clips = [clip for dataset in splits for clip in sample_clips(dataset, dataset.render, stored_masks(dataset))]
     return report_still(splits[0].folder.parent / f"{name}.{splits[0].render}.still.png", clips)
+
+
+def report_oversized(splits: list[Dataset]) -> list[str]:
+    """Warns of recordings whose masks are far larger than usual, throughout or all of a sudden. Returns their names.
+
+    An agent that approaches the camera grows too, but slowly.
+    """
+    episodes = []
+    for dataset in splits:
+        areas = np.concatenate([count_pixels(packed) for packed in stored_masks(dataset).values()])
+        by_episode = zip(recording_names(dataset), np.split(areas, dataset.episode_start[1:-1]))
+        episodes += [(name, f"{dataset.split}:{i}", area) for i, (name, area) in enumerate(by_episode) if area.any()]
+    medians = [np.median(area[area > 0]) for _, _, area in episodes]
+    limit = OVERSIZED * np.median(medians or 0)
+    places = {}
+    for (name, episode, area), median in zip(episodes, medians):
+        neighbor = np.minimum(np.r_[area[0], area[:-1]], np.r_[area[1:], area[-1]])
+        is_oversized = (area > limit) & ((median > limit) | (area > OVERSIZED * neighbor))
+        if is_oversized.any():
+            places[name] = f"{episode}:{is_oversized.argmax()}"
+    if places:
+        named = ", ".join(f"{name} (--frame {places[name]})" for name in list(places)[:MAX_NAMES])
+        more = f" and {len(places) - MAX_NAMES:,} more" if len(places) > MAX_NAMES else ""
+        print(
+            f"Warning: in {named}{more}, masks are over {OVERSIZED} times their usual size. They may hold a "
+            "look-alike, or what was in the box before the agent entered. Add a prompt on that --frame, with a "
+            "--negative-click on it, or trim the recording. Give the new masks another --name."
+        )
+    return list(places)
 
 
 def report_first_shard(name: str, renders: list[str], dataset: Dataset, number: int, path: Path) -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import planted
 import pytest
+import research
 import shortcuts
 import torch
 from torchvision.models.optical_flow import raft_small
@@ -77,3 +78,9 @@ def folder(tmp_path_factory) -> Path:
     torch.manual_seed(0)
     torch.save(raft_small().state_dict(), folder / "raft.pth")
     return folder
+
+
+@pytest.fixture
+def case(tmp_path, monkeypatch):
+    """Writes the research case of a name into the working folder."""
+    return lambda name: research.write_case(name, tmp_path, monkeypatch)

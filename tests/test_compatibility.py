@@ -27,10 +27,11 @@ import make_dataset
 import make_figures
 import make_masks
 import masklam
-from common.cli import UserError, read_json
+from common.cli import read_json
 from common.data import Dataset
 from common.run import releases
 from common.saved_script import USE_SAVED_SCRIPT
+from compat.names import MOVED
 from extras import labels
 
 FINISHED = Path("runs/masklam/cheetah-run/finished/seed1")
@@ -87,7 +88,8 @@ def modules(release: Path) -> Iterator[tuple[Path, ModuleType]]:
     """Each file of the release's scripts and packages, with today's module of that name."""
     for path in sorted(release.rglob("*.py")):
         name = ".".join(path.relative_to(release).with_suffix("").parts).removesuffix(".__init__")
-        if name.partition(".")[0] not in ("tests", "benchmarks") and name != "common":  # the latter only held aliases
+        # `common` only held aliases, and `benchmarks.teaser` could not be imported.
+        if not name.startswith("tests.") and name not in ("common", "benchmarks.teaser"):
             yield path, importlib.import_module(name)
 
 
@@ -128,11 +130,7 @@ def test_scripts_are_known_as_released(source):
 def test_finished_run(release, capsys):
     result = read_json(FINISHED / "result.json")
     flags = f"{RELEASE_RUNS['masklam']} --variant finished"
-    try:
-        run_main(masklam, flags)
-    except UserError as error:  # the saved script does not replace a program that calls `main`
-        assert re.search(rf"was updated .* PYTHONPATH=\S+ python {FINISHED}/masklam.py", str(error))
-        run_main(load(FINISHED / "masklam.py"), flags)
+    run_main(masklam, flags)
     assert "is finished" in capsys.readouterr().out
     assert read_json(FINISHED / "result.json") == result
     assert f"{result['trained']['nmse']:.3f}" in make_figures.compare([FINISHED])
@@ -196,6 +194,9 @@ def test_dataclass_fields_keep_their_positions(source):
         for name, value in vars(old).items():
             if isinstance(value, type) and dataclasses.is_dataclass(value) and value.__module__ == old.__name__:
                 positional = value.__match_args__
+                if path.name == "ten_episodes.py" and positional[-1] == "figure":  # its place takes `hard_seeds` too
+                    positional = positional[:-1]
+                    assert today.Args(*positional, Path("a.png")).figure == Path("a.png")
                 assert getattr(today, name).__match_args__[: len(positional)] == positional, (path.name, name)
 
 
@@ -213,5 +214,5 @@ def test_flags_are_still_there(release):
     released, today = read_json(release / "flags.json"), old_versions.flags_by_command(ROOT)
     assert {"masklam", "import_data Videos"} <= released.keys()
     for command, flags in released.items():
-        assert "--data-dir" in flags
-        assert set(flags) <= set(today[command]), command
+        assert "--data-dir" in flags or command.startswith("benchmarks.")
+        assert set(flags) <= set(today[MOVED.get(command, command)]), command

@@ -59,8 +59,16 @@ def test_actions_are_inferred_from_the_frame_that_shows_them(args):
         assert column["inferred"] < column["mean action"] / 2
 
 
-def test_no_other_action_has_any_influence(args):
-    label_actions.main(args)
+@pytest.mark.parametrize("source", ["pose", "learned", "latents"])
+def test_no_other_action_has_any_influence(args, source, tmp_path):
+    def infer(args):
+        if source == "latents":
+            flags = f"--env planted --stages lam --variant {args.name} --lam-updates 2 --encoder patch"
+            tiny_runs.run("masklam", tmp_path, *flags.split())
+            args = replace(args, code=None, latents=tmp_path / f"runs/masklam/planted/{args.name}/seed1")
+        label_actions.main(replace(args, code=args.code and source, code_updates=3))
+
+    infer(args)
     dataset, actions, labelled = stored(args)
     wrong = -dataset.rows["action"]
     wrong[labelled] *= -1
@@ -70,7 +78,7 @@ def test_no_other_action_has_any_influence(args):
         arrays = open_arrays(path)
         write_arrays(path, arrays | {"action": -arrays["action"]})
     again = replace(args, name="again")
-    label_actions.main(again)
+    infer(again)
     assert np.array_equal(stored(again)[1], actions, equal_nan=True)
     assert quality(again)["cross_validation_nmse"] == quality(args)["cross_validation_nmse"]
 

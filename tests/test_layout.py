@@ -28,7 +28,8 @@ from common import cli, device, pictures, system
 from common.cli import UserError, read_json, write_json
 from common.installation import ROOT
 from common.masks import iou
-from common.run.saved_script import imports, uses_autocast
+from common.run.own_modules import imports
+from common.run.saved_script import uses_autocast
 from compat.names import MOVED
 from segmentation.student import Student, save_student
 from trained.inference import TrainedRun
@@ -111,13 +112,14 @@ def test_the_source_uses_no_old_name():
 
 
 def test_the_wheel_has_what_the_old_names_lead_to():
-    assert {new.partition(":")[0] for new in MOVED.values()} <= SOURCES.keys()
+    places = {new.partition(":")[0] for old, new in MOVED.items() if not old.startswith("benchmarks.")}
+    assert places <= SOURCES.keys()
 
 
 @pytest.mark.parametrize("commit", RELEASES)
 def test_every_released_module_is_found(commit):
     files = [Path(name) for name in git("ls-tree", "-r", "--name-only", commit).split() if name.endswith(".py")]
-    names = [".".join(path.with_suffix("").parts) for path in files if path.parts[0] not in ("tests", "benchmarks")]
+    names = [".".join(path.with_suffix("").parts) for path in files if path.parts[0] != "tests"]
     assert "common.data" in names
     assert not [name for name in names if not importlib.util.find_spec(name)]
 

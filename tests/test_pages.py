@@ -1,6 +1,6 @@
 """What README and docs tell to type is understood, and what they link to is there."""
 
-import importlib.util
+import importlib
 import itertools
 import re
 import shlex
@@ -38,9 +38,6 @@ def parse(command: str) -> None:
     if name in ("pip", "venv", "pytest"):
         return
     words = list(itertools.takewhile(lambda word: word not in (">", "|", "&", "&&"), words))
-    if name == "benchmarks.teaser":  # takes only paths, and runs when it is imported
-        assert importlib.util.find_spec(name)
-        return
     module = importlib.import_module(name)
     if script == "import_data.py":
         tyro.cli(module.Source, args=words)

@@ -13,13 +13,13 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from common import evaluation
 from common.cli import UserError, read_json
 from common.device import choose_device
 from extras import action_columns
 from extras.scene import MIN_MATCH, Scene, Tracker
 from extras.sources import dataset_frame
 from trained.global_state import keep_global_state
-from trained.inference import STACK
 from trained.loading import load_actor, load_script, load_weights
 
 
@@ -27,7 +27,7 @@ class Controller:
     """The policy of a run of any method, baseline or keypoint_policy.py. Call it once for each frame of an episode.
 
     num_labels: the label budget whose policy is used; None: the largest finished one.
-    channels: the order of the colors in the frames that it gets, whichever the recordings had. OpenCV's is bgr.
+    channels: the order of the colors in its frames, whichever the recordings had; None: rgb. OpenCV's is bgr.
     align: undo small moves of the camera and changes of the light; None: as the run did. Keypoint policies only.
 
     `match` tells how well the last frame shows the scene that the policy knows, from 0 to 1. Below MIN_MATCH its action
@@ -41,18 +41,24 @@ class Controller:
         device: str = "auto",
         *,
         num_labels: int | None = None,
-        channels: Literal["rgb", "bgr"] = "rgb",
+        channels: Literal["rgb", "bgr"] | None = None,
         align: bool | None = None,
     ) -> None:
-        if channels not in ("rgb", "bgr"):
+        if channels not in ("rgb", "bgr", None):
             raise UserError(f"channels={channels!r}: take 'rgb' or 'bgr'")
-        self.channels = channels
+        self.channels = channels or "rgb"
         folder = Path(folder)
         self.meta = dataset_meta(folder)
+        if not channels and any(each.get("channels") == "bgr" for each in (self.meta, *self.meta.get("added", []))):
+            warnings.warn(
+                f"{folder}: its recordings were imported with --channels bgr, but Controller takes RGB frames; "
+                "pass channels='bgr' or channels='rgb' to say which yours are",
+                stacklevel=3,
+            )
         self.device = choose_device(device)
         self._act = load_policy(folder, self.meta, self.device, num_labels)
         run_args = read_json(folder / "result.json")["args"]
-        self.history = history_of(run_args)
+        self.history = evaluation.history_of(self._act)
         scene = scene_of(self._act) if (run_args.get("align", True) if align is None else align) else None
         if align and not scene:
             raise UserError(f"align=True: {folder} knows no still scene; only keypoint policies before one do")
@@ -133,11 +139,6 @@ def scene_of(policy: object) -> Scene | None:
         is_still &= (saliency.foreground[saliency.still] < 0.5) | (saliency.weight[saliency.still] > 0.02)
     scene = Scene(saliency.still_color.cpu().numpy(), is_still.cpu().numpy(), is_exact)
     return scene if len(scene.pixels) > 0.05 * scene.size**2 else None
-
-
-def history_of(run_args: dict[str, Any]) -> int:
-    """How many of the most recent frames a run's policy is handed."""
-    return run_args.get("history", len(STACK))
 
 
 def finished_budget(folder: Path, num_labels: int | None) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable
 from functools import cached_property
 from pathlib import Path
@@ -11,8 +12,11 @@ import torch
 from torch import Tensor
 
 from common.cli import UserError, read_json
-from common.data import stored_name
+from common.data import Dataset, stored_name
 from common.device import choose_device
+from common.evaluation import history_of
+from extras import aligned
+from extras.scene import Scene
 from segmentation.student import Student, load_student
 from trained.global_state import keep_global_state
 from trained.loading import load_actor, load_run
@@ -41,7 +45,6 @@ class TrainedRun:
         self.device = choose_device(device)
         self.script, self.args, model, self.image_size = load_run(self.folder, device)
         self.model = model.to(self.device)
-        self.history: int = getattr(self.args, "history", len(STACK))  # frames that the policy sees
         self._settings = read_json(self.folder / "args.json")
         self._num_labels = num_labels
         self._segmenter_path = segmenter
@@ -87,7 +90,16 @@ class TrainedRun:
 
     def masks(self, frames: np.ndarray) -> np.ndarray:
         """The distilled segmenter's masks of the agent: bool (T, H, W)."""
-        return self._segmenter.segment(self._checked(frames)).numpy()
+        frames, segmenter = self._checked(frames), self._segmenter
+        return segmenter.segment(aligned.relit(frames, self._scene) if self._scene else frames).numpy()
+
+    @cached_property
+    def history(self) -> int:
+        """The number of frames that the policy sees, or will see once it is trained."""
+        try:
+            return history_of(self._policy_and_decoder)
+        except UserError:
+            return self.args.history if hasattr(self.script, "HistoryPolicy") else len(STACK)
 
     @cached_property
     def needs_masks(self) -> bool:
@@ -123,6 +135,25 @@ class TrainedRun:
         if student.image_size != self.image_size:
             raise UserError(f"{path} takes frames of {student.image_size} pixels, {self.folder} of {self.image_size}")
         return student.frozen()
+
+    @cached_property
+    def _scene(self) -> Scene | None:
+        """The scene in whose light the segmenter saw the recordings; None if it saw them as they are."""
+        path = Path(self._segmenter_path or self._find_segmenter()).resolve()
+        folder, settings = path.parent, path.with_name(f"{path.name.partition('.')[0]}.json")
+        if settings.exists():
+            recipe = read_json(settings)
+        else:  # a copy, apart from its dataset
+            folder = self.args.data_dir / self.args.env
+            recipe = self._settings.get(f"data.{self.args.mask_source} masks", {})
+        if not recipe.get("relit"):
+            return None
+        shards = self._settings["data.shards"]["train"] if folder.name == self.args.env else None  # it may have grown
+        try:
+            return aligned.fit_scene(Dataset(folder.parent, folder.name, "train", actions=False, shards=shards))
+        except UserError:
+            warnings.warn(f"without {folder / 'train'}, frames are not relit as {path.name} expects", stacklevel=4)
+            return None
 
     def _find_segmenter(self) -> Path:
         name = self.args.mask_source

@@ -6,7 +6,7 @@ import contextlib
 import importlib.util
 import itertools
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import fields
 from pathlib import Path
 from types import ModuleType
@@ -16,20 +16,29 @@ import torch
 from torch import Tensor, nn
 
 from common.cli import UserError, read_json
+from common.evaluation import history_of
 from common.run import read_checkpoint
-from common.run.saved_script import PACKAGE, parse
+from common.run.own_modules import PACKAGE, late_imports, modules_of
+from common.run.saved_script import same_code
 
 IMPORT_NUMBERS = itertools.count()
 
 
+def module_name(place: str) -> str:
+    return place.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+
+
 @contextlib.contextmanager
-def saved_package(folder: Path) -> Iterator[None]:
-    """Within it, PACKAGE is imported from a run's folder, if the run has a copy."""
+def saved_package(folder: Path, others: Collection[str] = ()) -> Iterator[None]:
+    """Within it, PACKAGE is imported from a run's folder if the run has a copy, and so are the files `others`."""
+    names = {module_name(place).partition(".")[0] for place in others}
+    if (folder / PACKAGE / "__init__.py").exists():
+        names.add(PACKAGE)
 
     def unload() -> dict[str, ModuleType]:
-        return {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] == PACKAGE}
+        return {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] in names}
 
-    if not (folder / PACKAGE / "__init__.py").exists():
+    if not names:
         yield
         return
     current = unload()
@@ -47,13 +56,19 @@ def import_script(path: Path) -> ModuleType:
     """Imports a saved script under a unique name, so that `import masklam` still gives the current one."""
     if not path.is_file():
         raise UserError(f"{path} is missing; a run needs its saved script, so copy its whole folder")
-    parse(path)
+    saved, current = modules_of(path, path.parent), modules_of(path)
+    edited = [place for place in saved if place in current and not same_code(current[place], saved[place])]
+    late = {name for place, file in (saved | {path.name: path}).items() for name in late_imports(file, place)}
+    if edited and (unsafe := sorted(late & set(map(module_name, saved)))):
+        cause = f"{unsafe[0]} is imported inside a function, where the run's copy cannot stand in"
+        raise UserError(f"{current[edited[0]]} was edited since the run began, and {cause}; restore {saved[edited[0]]}")
     spec = importlib.util.spec_from_file_location(f"saved_{path.stem}_{next(IMPORT_NUMBERS)}", path)
     assert spec and spec.loader
     module = importlib.util.module_from_spec(spec)
     sys.modules[spec.name] = module  # dataclasses look their module up
     try:
-        with saved_package(path.parent):
+        # Unchanged modules are imported from where they are, since they may read files beside them.
+        with saved_package(path.parent, saved if edited or saved.keys() - current.keys() else ()):
             spec.loader.exec_module(module)
     except ModuleNotFoundError as error:
         raise UserError(f"{path} imports {error.name}; install it, or add its folder to PYTHONPATH") from error
@@ -107,7 +122,9 @@ def load_actor(folder: Path, script: Any, args: Any, count: int, device: torch.d
         policy = network(args, result["region"]["box"], action_dim)
         load_weights(policy, folder / f"policy-{count}.pt")
         policy.to(device, memory_format=torch.channels_last)
-        return torch.no_grad()(lambda stacks: policy.act(stacks).clamp(-1, 1))
+        act: Any = torch.no_grad()(lambda stacks: policy.act(stacks).clamp(-1, 1))
+        act.history = history_of(policy, args.history)
+        return act
     policy, decoder = load_policy_and_decoder(folder, script, args, count, device)
     return torch.no_grad()(lambda stacks: decoder(script.predict_latents(policy, stacks)).clamp(-1, 1))
 

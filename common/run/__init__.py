@@ -1,7 +1,7 @@
 """The folder of a run, runs/<script>/<env>/<variant>/seed<seed>: its settings, metrics, weights and result.
 
 args.json       arguments and data; a rerun with others is refused
-<script>.py     the script that began the run, which continues it after an update; an edited one is refused
+<script>.py     the script that began the run, with its own modules; it continues after an update, an edit is refused
 metrics.jsonl   a line every --log-every updates; after a kill some come twice
 lam.pt ...      a stage, in progress or finished; replaced as a whole
 result.json     what was measured so far
@@ -24,12 +24,14 @@ import numpy as np
 import torch
 from tqdm import tqdm
 
-from common.cli import UserError, atomic_path, keep_settings, read_json, write_json
+from common.arguments import PRESETS, convert_paths
+from common.cli import UserError, atomic_path, keep_settings, read_json, require_preset, write_json, writing
 from common.data import NO_LABELS, Dataset
 from common.device import describe, get_device, machine
 from common.installation import code_version
 from common.run import run_folder
-from common.run.saved_script import require_same_code, save_code, uses_autocast
+from common.run.begun import earlier_result, find_begun
+from common.run.saved_script import is_the_program, require_same_code, save_code, uses_autocast
 from common.run.tracking import Tracker
 from common.system import core_minutes
 
@@ -37,7 +39,7 @@ from common.system import core_minutes
 FREE = {"stages", "num_labels", "data_dir", "runs_dir", "clips_dir", "variant", "device", "eval_envs", "compile"}
 FREE |= {"log_every", "checkpoint_minutes", "track", "wandb_project_name", "wandb_entity", "capture_video"}
 FREE |= {"shared_cache_dir"}
-PRESETS = ("quick", "laptop")
+DEAD_GRADIENT = 1e-12  # a norm far below the epsilon of AdamW, so that no weight moves
 
 
 def seed_update(seed: int, step: int) -> None:
@@ -71,7 +73,7 @@ def format_metrics(metrics: dict[str, Any]) -> str:
                 parts[-1] += f" (95% CI {interval[0]:.4g} to {interval[1]:.4g})"
         elif reason := metrics.get(f"{name}_reason"):
             parts.append(f"{name} not measured ({reason})")
-    return ", ".join(parts) + (f"; {metrics['warning']}" if "warning" in metrics else "")
+    return "; ".join(filter(None, [", ".join(parts), metrics.get("warning")]))
 
 
 def without_nan(metrics: dict[str, Any], reason: str | None = None) -> dict[str, Any]:
@@ -82,6 +84,20 @@ def without_nan(metrics: dict[str, Any], reason: str | None = None) -> dict[str,
         if any(isinstance(number, float) and not math.isfinite(number) for number in numbers):
             cleaned |= {name: None, f"{name}_reason": reason or "it is not finite"}
     return cleaned
+
+
+def dead_stages(metrics: list[dict[str, Any]]) -> dict[str, str]:
+    """A warning for each stage whose last logged gradient is zero, from the lines of metrics.jsonl."""
+    warnings: dict[str, str] = {}
+    for line in (line for line in metrics if "gradient" in line):
+        stage = line["stage"]
+        if line["gradient"] < DEAD_GRADIENT:
+            cause = f"its gradient is zero from update {line['step']:,} on, so its metrics mean nothing"
+            advice = f"try a lower --{stage.partition('-')[0]}-lr, and check the loss and the masks"
+            warnings.setdefault(stage, f"stage {stage} is dead: {cause}; {advice}")
+        else:
+            warnings.pop(stage, None)
+    return warnings
 
 
 def shrink_default_budgets(args: Any, default: Any, dataset: Dataset) -> None:
@@ -119,24 +135,34 @@ class Run:
     def __init__(self, args: Any, default: Any, script: str, dataset: Dataset, has_lam: bool = True) -> None:
         self.name, self.transitions = Path(script).stem, len(dataset.transitions)
         self.has_lam = has_lam
+        convert_paths(args)
         self.capture_video = getattr(args, "capture_video", False)  # copies of older scripts lack the flag
         device = get_device(args.device)
         variant = run_folder.shorten(args.variant or difference(args, default))
         self.dir = args.runs_dir / self.name / args.env / variant / f"seed{args.seed}"
         settings = fixed_settings(args) | {f"data.{name}": value for name, value in dataset.meta.items()}
+        request = Path(script), settings, fixed_settings(default)
+        if not args.variant:
+            self.dir = find_begun(self.dir, *request)
+        if not run_folder.has_trained(self.dir):
+            require_preset(args, default)
+        requested = {"script": self.name, "difference": difference(args, default), "args": dataclasses.asdict(args)}
+        shrink_default_budgets(args, default, dataset)  # only now: the run's name and settings hold what was asked for
+
         self.lock = run_folder.claim(self.dir)
         try:
-            self.begin_or_resume(Path(script), settings, fixed_settings(default))
+            # No saved script can replace a program that calls `main`, and a finished run needs none.
+            self.result: dict[str, Any] = {} if is_the_program(Path(script)) else earlier_result(self.dir, *request)
+            if self.result and self.is_finished(args):
+                print(f"{self.dir} was trained by an earlier release. A new --variant trains with the new code.")
+                settings = read_json(self.dir / "args.json")
+            else:
+                self.begin_or_resume(*request)
         except UserError:
             self.lock.close()
             raise
 
-        self.result: dict[str, Any] = {
-            "script": self.name,
-            "difference": difference(args, default),
-            "args": dataclasses.asdict(args),
-        }
-        shrink_default_budgets(args, default, dataset)  # only now: the run's name and settings hold what was asked for
+        self.result = requested
         # The IDM baseline's script measures its own error, and gets NaN from action-free episodes.
         lacks_test_labels = dataset.meta.get("labelled_episodes", {}).get("test") == 0
         self.nan_reason = NO_LABELS if lacks_test_labels and not has_lam else None
@@ -153,7 +179,11 @@ class Run:
         if args.track:
             self.record(wandb_id=self.result.get("wandb_id", secrets.token_hex(6)))
             config = settings | {"script": self.name, "variant": variant}
-            self.tracker = Tracker(self.dir, self.result["wandb_id"], args, config)
+            try:
+                self.tracker = Tracker(self.dir, self.result["wandb_id"], args, config)
+            except UserError:
+                self.lock.close()
+                raise
         self.wandb = self.tracker.run if self.tracker else None  # for scripts that log more
         if self.is_finished(args):
             print(f"{self.dir} is finished", flush=True)
@@ -174,6 +204,8 @@ class Run:
 
     def close(self) -> None:
         """Sends the final results and figures to Weights & Biases, and releases the folder."""
+        for warning in self.result.get("dead", {}).values():  # training has scrolled them out of sight
+            print(f"warning: {self.dir}: {warning}", flush=True)
         if self.tracker:
             self.tracker.publish(self.result)
             self.tracker.run.finish()
@@ -206,12 +238,21 @@ class Run:
         append_line(self.dir / "metrics.jsonl", {"stage": stage, "step": step, "time": time.time()} | values)
         if self.tracker:
             self.tracker.log(stage, step, values)
+        if values.get("gradient", math.inf) < DEAD_GRADIENT or stage in self.result.get("dead", {}):
+            self.report_dead_stages()
         if bad := [name for name, value in values.items() if not math.isfinite(value)]:
             flag = f"--{stage.partition('-')[0]}"
             raise UserError(
                 f"{self.dir}: {' and '.join(bad)} not finite in stage {stage}, since the line before update {step:,}; "
                 f"try a lower {flag}-lr, or {flag}-clip 1"
             )
+
+    def report_dead_stages(self) -> None:
+        """Prints the warnings that are new, and records all. A stage that has recovered loses its own."""
+        dead = dead_stages(read_metrics(self.dir))
+        for stage in dead.keys() - self.result.get("dead", {}).keys():
+            tqdm.write(f"warning: {dead[stage]}")
+        self.record(dead=dead)
 
     def record(self, **values: Any) -> None:
         """Adds to result.json."""
@@ -257,7 +298,7 @@ def read_checkpoint(path: Path) -> dict[str, Any]:
 
 def append_line(path: Path, values: dict[str, Any]) -> None:
     """Appends a line of JSON, which starts on a new line even if the last one is torn."""
-    with open(path, "ab+") as file:
+    with writing(path), open(path, "ab+") as file:
         file.seek(max(file.tell() - 1, 0))
         separator = "" if file.read(1) in (b"", b"\n") else "\n"
         file.write(f"{separator}{json.dumps(values)}\n".encode())

@@ -8,7 +8,7 @@ from typing import BinaryIO
 
 from common.cli import UserError, read_json
 from common.locks import lock
-from common.run.saved_script import modules_of
+from common.run.own_modules import modules_of
 
 MAX_NAME_BYTES = 255  # of Linux file systems
 EARLY_FILES = ("metrics.jsonl", "result.json", "world_model.png")  # what a run writes before its first checkpoint

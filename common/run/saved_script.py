@@ -1,9 +1,8 @@
-"""A run keeps a copy of its script, and only that code may resume it."""
+"""A run keeps a copy of its script and that script's own modules, and only that code may resume it."""
 
 from __future__ import annotations
 
 import ast
-import importlib.util
 import os
 import shlex
 import shutil
@@ -13,18 +12,11 @@ from pathlib import Path
 
 from common.cli import UserError, atomic_path
 from common.installation import ROOT, installed
+from common.run.own_modules import PACKAGE, modules_of, parse
 
 # An environment variable, not a flag, so that it also reaches copies of older scripts.
 USE_SAVED_SCRIPT = "MASKLAM_USE_SAVED_SCRIPT"
 NOTICE = "Using the saved script"
-PACKAGE = "baselines"  # its modules hold networks and a training loop, so they are saved with a script that uses them
-
-
-def parse(script: Path) -> ast.Module:
-    try:
-        return ast.parse(script.read_bytes())
-    except (SyntaxError, ValueError) as error:
-        raise UserError(f"{script} is damaged ({error}); restore it, or name a new run with --variant") from error
 
 
 def flags_of(tree: ast.Module) -> dict[str, ast.AnnAssign]:
@@ -48,30 +40,6 @@ def code_of(script: Path, without_flags: Collection[str] = ()) -> str:
     return ast.dump(tree)
 
 
-def imports(script: Path) -> set[str]:
-    """The dotted names of all that a file imports, modules or not."""
-    names = set()
-    for node in ast.walk(parse(script)):
-        if isinstance(node, ast.Import):
-            names |= {alias.name for alias in node.names}
-        elif isinstance(node, ast.ImportFrom) and node.module:
-            names |= {node.module, *(f"{node.module}.{alias.name}" for alias in node.names)}
-    return names
-
-
-def modules_of(script: Path) -> dict[str, Path]:
-    """The files of PACKAGE that a script imports, directly or not, by their place in a run's folder."""
-    spec = importlib.util.find_spec(PACKAGE)
-    files = Path(spec.origin).parent.glob("*.py") if spec and spec.origin else ()
-    unused = {f"{PACKAGE}.{path.stem}": path for path in files}
-    used = [script]
-    for path in used:
-        used += [unused.pop(name) for name in sorted(imports(path) & unused.keys())]
-    if len(used) > 1:
-        used.append(used[1].with_name("__init__.py"))
-    return {f"{PACKAGE}/{path.name}": path for path in used[1:]}
-
-
 def uses_autocast(script: Path) -> bool:
     """Whether the script or one of its modules calls an `autocast`, other than to turn it off."""
     nodes = (node for path in (script, *modules_of(script).values()) for node in ast.walk(parse(path)))
@@ -81,8 +49,9 @@ def uses_autocast(script: Path) -> bool:
 
 def save_code(script: Path, folder: Path) -> None:
     """Copies the script and its modules into a run's folder, unless they are there."""
+    is_new = not (folder / script.name).exists()  # an older run may have trained with other versions of user's modules
     for name, source in (modules_of(script) | {script.name: script}).items():
-        if not (folder / name).exists():
+        if not (folder / name).exists() and (is_new or name.startswith(f"{PACKAGE}/")):
             with atomic_path(folder / name) as path:
                 shutil.copy(source, path)
 
@@ -94,9 +63,9 @@ def is_released(path: Path) -> bool:
 
 
 def same_code(path: Path, saved: Path) -> bool:
-    """Whether both do the same. Older runs saved no modules: only released ones can stand in for theirs."""
+    """Whether both do the same. Older runs saved no modules: of PACKAGE, only released ones can stand in."""
     if not saved.exists():
-        return is_released(path)
+        return path.parent.name != PACKAGE or is_released(path)
     new_flags = flags_of(parse(path)).keys() - flags_of(parse(saved)).keys()
     return code_of(path, new_flags) == code_of(saved)
 
@@ -107,6 +76,19 @@ def is_the_program(script: Path) -> bool:
     return Path(started).name == script.name or started.rpartition(".")[2] == script.stem
 
 
+def changes(script: Path, saved: Path) -> tuple[list[Path], list[Path]]:
+    """The files of a script that differ from a run's copies, and those of them that no update explains."""
+    copies = {script: saved} | {path: saved.parent / name for name, path in modules_of(script).items()}
+    changed = [path for path, copy in copies.items() if not same_code(path, copy)]
+    return changed, [path for path in changed if not (is_released(path) and is_released(copies[path]))]
+
+
+def is_updated(script: Path, saved: Path) -> bool:
+    """Whether a run's copy is another release of the script."""
+    changed, edited = changes(script, saved) if saved.exists() else ([], [])
+    return bool(changed) and not edited
+
+
 def require_same_code(script: Path, saved: Path) -> None:
     """Returns if both do the same. Else executes `saved` if only an update lies between them, or raises UserError.
 
@@ -114,11 +96,9 @@ def require_same_code(script: Path, saved: Path) -> None:
     """
     if script.resolve() == saved.resolve():
         return
-    copies = {script: saved} | {path: saved.parent / name for name, path in modules_of(script).items()}
-    changed = [path for path, copy in copies.items() if not same_code(path, copy)]
+    changed, edited = changes(script, saved)
     if not changed:
         return
-    edited = [path for path in changed if not (is_released(path) and is_released(copies[path]))]
     # The saved script imports common/, and possibly modules beside the original.
     checkout = None if installed() else os.path.relpath(ROOT)
     folders = [checkout, os.path.relpath(sys.path[0] or "."), os.environ.get("PYTHONPATH")]

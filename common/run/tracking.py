@@ -35,6 +35,17 @@ class Tracker:
             )
         except wandb.Error as error:
             raise UserError(f"--track: {' '.join(str(error).split())}") from error
+        self.require_swept_values(vars(args) | config)
+
+    def require_swept_values(self, settings: dict[str, Any]) -> None:
+        """UserError if W&B would record another value than the run has: a sweep's own overrule the run's config."""
+        for key, swept in self.run.config.items() if self.run.sweep_id else ():
+            value = settings.get(key.replace("-", "_"))
+            is_comparable = any(isinstance(value, kind) and isinstance(swept, kind) for kind in (str, (int, float)))
+            if is_comparable and value != swept:
+                self.run.finish(exit_code=1)
+                advice = f"put ${{args}} into the sweep's command, which passes --{key}={swept}"
+                raise UserError(f"--track: the sweep sets {key} to {swept}, but the run has {value}; {advice}")
 
     def log(self, stage: str, step: int, values: dict[str, float]) -> None:
         self.run.log({f"{stage}/{name}": value for name, value in values.items()} | {f"{stage}/step": step})

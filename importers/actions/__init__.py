@@ -13,6 +13,7 @@ from common.cli import UserError
 from common.media import naming
 from importers.actions.choice import CHOOSE, NOT_ACTIONS, action_columns, select
 from importers.actions.clock import Log, Timing, find_clock, place_rows
+from importers.actions.events import refuse_key_events
 from importers.actions.exports import Exported, unescaped
 from importers.actions.merging import shifted
 from importers.actions.tables import NUMBER, Table, column_name, read_table
@@ -125,6 +126,8 @@ def load_actions(
         chosen = select(path, columns, table.names, table.width)
     else:
         chosen = action_columns(table, times, notes, numbers is not None or log is not None, clock)
+        if log:
+            refuse_key_events(table, chosen)
     if log and times is not None:
         return by_time(table, chosen, notes, log, times - times[0], timing.shift)
     if frames and numbers is not None:

@@ -30,16 +30,18 @@ TIME_OF_DAY = re.compile(
 AMOUNT = re.compile(rf"(?P<number>{NUMBER.pattern})\s*(?P<unit>{'|'.join(UNIT_WORDS.values())})?")  # as in 20 ms
 UNIX_TIME = 1e9  # no action is that large
 MIN_STALL = 0.25  # seconds
+RESTS = "If a log has rows only while something moves, as that of a mouse, --log-gaps rest keeps its pauses"
 BY_POSITION = "--time-column none matches rows to frames by position"
 
 
 @dataclass(frozen=True)
 class Timing:
-    """What --time-column, --log-start and --action-shift say."""
+    """What --time-column, --log-start, --action-shift and --log-gaps say."""
 
     column: str | None = None
     start: float | None = None
     shift: int = 0
+    rests: bool = False
 
 
 @dataclass(frozen=True)
@@ -220,6 +222,8 @@ def place_rows(table: Table, clock: Clock, times: np.ndarray, timing: Timing, no
         origin = "the first row is taken as simultaneous with the first frame (--log-start overrules this)"
         first = 0.0
     log = as_log(first + (clock.values - clock.values[0]) * UNITS[unit])
+    if timing.rests:
+        log = Log(log.start, np.append(log.start[1:], max(log.end[-1], duration)), log.step)
 
     rows = len(log.start)
     spans = (
@@ -243,7 +247,7 @@ def place_rows(table: Table, clock: Clock, times: np.ndarray, timing: Timing, no
     if not covered.any() or (is_unlike and timing.start is None):
         raise UserError(
             f"{table.path} does not seem to belong to its recording: {spans}. If it does, --log-start gives the "
-            f"first row's time in the recording, and --time-column '{clock.name}:ms' another unit"
+            f"first row's time in the recording, and --time-column '{clock.name}:ms' another unit. {RESTS}"
         )
     notes.append(f"rows are matched to frames by column {clock.name}, in {unit}; {origin}")
     if timing.start is None and log.end[-1] > duration + 1:

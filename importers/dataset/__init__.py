@@ -17,6 +17,7 @@ from tqdm import tqdm
 
 from common.cli import UserError, atomic_path, in_processes, write_json
 from extras.action_columns import Column
+from importers.actions.clock import RESTS
 from importers.dataset import resume
 from importers.dataset.columns import with_columns
 from importers.dataset.identity import MAX_NAMED
@@ -49,6 +50,8 @@ def report_unlogged(recordings: list[Recording]) -> None:
     if counts:
         more = f" and some of {len(counts) - MAX_NAMED:,} more" if counts[MAX_NAMED:] else ""
         print(f"left out: frames that no row of actions covers: {', '.join(counts[:MAX_NAMED])}{more}")
+        if any(one.log and (one.log.end[:-1] < one.log.start[1:]).any() for one in recordings):
+            print(RESTS)
 
 
 def make_episodes(

@@ -51,6 +51,8 @@ def with_settings_of(folder: Path, meta: Meta, args: Source) -> Source:
         defaults["pixel_range"] = meta.get("pixel_range") and tuple(meta["pixel_range"])
         if args.actions or kind != "videos":
             defaults["action_shift"] = meta.get("action_shift")
+        if args.actions and args.time_column != "none":
+            defaults["log_gaps"] = meta.get("log_gaps")
         if kind == "videos" and not args.fps and has_image_folders(folder, meta):
             defaults["source_fps"] = meta.get("source_fps") or meta.get("fps")
     unset = [name for name in defaults if getattr(args, name) == getattr(type(args), name)]

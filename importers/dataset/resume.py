@@ -81,6 +81,15 @@ def describe_sources(settings: dict[str, Any], data_dir: Path) -> dict[str, Any]
     return description
 
 
+def former_settings(folder: Path, meta: dict[str, Any]) -> dict[str, Any]:
+    """The flags with which an import that is older than they are reads the rest as it read its first shards."""
+    former = {name: value for name, value in FORMER.items() if meta and name not in meta}
+    if former:
+        flags = " ".join(f"--{name.replace('_', '-')} {value}" for name, value in former.items())
+        print(f"{folder} resumes as it began, with {flags}; for today's checks, take another --name")
+    return former
+
+
 def is_changed(meta: Mapping[str, Any], name: str, value: Any) -> bool:
     """Whether a setting differs from that of an earlier import."""
     return meta[name] != value if name in meta else value not in (None, FORMER.get(name))

@@ -120,7 +120,7 @@ def add_actions(recordings: list[Recording], folder: Path, args: Settings) -> se
         print(f"warning: action files that match no recording: {', '.join(map(str, stray[:MAX_STRAY]))}{more}")
     header = None if args.action_header is None else args.action_header == "yes"
     headerless = any(map(actions.starts_with_data, paths))
-    timing = Timing(args.time_column, args.log_start, args.action_shift or 0)
+    timing = Timing(args.time_column, args.log_start, args.action_shift or 0, args.log_gaps == "rest")
     columns = args.action_columns or ()
     notes = defaultdict(list)
     orders: dict[frozenset[str], list[str]] = {}

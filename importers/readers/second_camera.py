@@ -16,6 +16,8 @@ from importers.dataset.identity import MAX_NAMED
 from importers.recordings import Recording, Settings, decoded, without_broken
 
 MAX_FRAMES_APART = 3  # at the ends of two recordings, in frames of the slower camera
+STILL, MOVED = 8, 24  # levels by which no color of a frozen view changes, and some color of a moving one does
+STALL_SECONDS, STALL_MOVES = 1, 10  # a view has stalled if it is still for so long, while the other moves so often
 
 
 def partner(name: str, others: Mapping[str, Recording], camera: str, second: str) -> Recording | None:
@@ -48,11 +50,37 @@ def frames_of(recording: Recording, numbers: np.ndarray) -> Iterator[np.ndarray]
         yield from itertools.repeat(frame, count)
 
 
+def watch_for_stalls(tiles: Iterator[np.ndarray], times: np.ndarray, views: list[str]) -> Iterator[np.ndarray]:
+    """Passes tiled frames on, and warns once if one of the two views stands still while the other moves."""
+    since, moves = np.zeros(2), np.zeros(2)  # of each view: its last change, and the other's moves after it
+    for number, (time, tile) in enumerate(zip(times, tiles)):
+        halves = tile.reshape(2, -1).astype(np.int16)
+        if not number:
+            since[:] = time
+            references = np.stack([halves, halves])  # each view at its last change, and at its last move
+        exceeds = abs(halves - references).max(2) > [[STILL], [MOVED]]
+        references = np.where(exceeds[..., None], halves, references)
+        has_changed, has_moved = exceeds
+        since = np.where(has_changed, time, since)
+        moves = np.where(has_changed, 0, moves + has_moved[::-1])
+        if len(stalled := np.flatnonzero((time - since >= STALL_SECONDS) & (moves >= STALL_MOVES))):
+            print(
+                f"warning: {views[stalled[0]]} stands still from {since[stalled[0]]:.1f} s on, while the other camera "
+                "shows motion. If it has stalled, import again without this recording",
+                flush=True,
+            )
+            yield from itertools.chain([tile], tiles)
+            return
+        yield tile
+
+
 def tiled_frames(
     first: Recording, second: Recording, matching: np.ndarray, size: int, fit: str, numbers: np.ndarray
 ) -> Iterator[np.ndarray]:
-    for top, bottom in zip(frames_of(first, numbers), frames_of(second, matching[numbers])):
-        yield media.tiled(top, bottom, size, fit)
+    pairs = zip(frames_of(first, numbers), frames_of(second, matching[numbers]))
+    tiles = (media.tiled(top, bottom, size, fit) for top, bottom in pairs)
+    views = [f"{first.name}: the first camera", f"{second.name}: the second camera"]
+    return watch_for_stalls(tiles, first.times[numbers] - first.times[0], views)
 
 
 def with_second_camera(recordings: list[Recording], seconds: list[Recording], args: Settings) -> list[Recording]:

@@ -1,4 +1,4 @@
-"""The Fetch benchmark runs from its recordings to its record. It needs gymnasium-robotics."""
+"""The Fetch benchmark runs from its recordings to its record."""
 
 import contextlib
 import itertools
@@ -10,7 +10,6 @@ from benchmarks import fetch, fetch_sim
 from benchmarks.ten_episodes import SEGMENTER
 from common.cli import read_json
 
-pytest.importorskip("gymnasium_robotics", reason="only this benchmark needs gymnasium-robotics")
 pytestmark = pytest.mark.slow
 
 

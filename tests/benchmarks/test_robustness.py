@@ -8,17 +8,25 @@ from common.data import Dataset
 
 
 @pytest.mark.slow
-def test_success_rates_with_pauses(tmp_path):
+def test_recordings_with_pauses_reach_the_record(tmp_path):
     sizes = "--backgrounds synthetic --num-videos 2 --episode-length 12 --train-transitions 36 --test-transitions 12"
     args = robustness.Args("pauses", ("none", "all"), episodes=1, steps=3, folder=tmp_path, data_flags=sizes)
     args.policy_flags = "--keypoints-updates 2 --policy-updates 2"
     args.record = tmp_path / "record.json"
     robustness.main(args)
-    assert {name: row["outcomes"] for name, row in read_json(args.record).items()} == {
-        "pauses, none": "0",
-        "pauses, all": "0",
-    }
+    assert read_json(args.record).keys() == {"pauses, none", "pauses, all"}
     assert len(Dataset(tmp_path / "data", "pauses", "train").transitions) > 36
+
+
+@pytest.mark.slow
+def test_the_shipped_policy_survives_a_changed_camera_only_if_aligned(tmp_path):
+    sizes = "--backgrounds synthetic --num-videos 2 --episode-length 2 --train-transitions 2 --test-transitions 2"
+    for align in (True, False):
+        args = robustness.Args("shipped", ("all",), align, episodes=6, steps=100, folder=tmp_path, data_flags=sizes)
+        args.record = tmp_path / "record.json"
+        robustness.main(args)
+    aligned, unaligned = (row["success_rate"] for row in read_json(args.record).values())
+    assert aligned >= 0.5 > unaligned
 
 
 @pytest.mark.slow

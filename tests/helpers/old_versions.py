@@ -65,6 +65,7 @@ def export(commit: str, folder: Path) -> Path:
 def write(commit: str, folder: Path, *methods: str) -> Path:
     """Returns a checkout of the commit, with data/ and runs/ that it wrote. methods: of a legacy commit, only these."""
     export(commit, folder)
+    (folder / "benchmarks/__init__.py").touch()  # else today's package would go before it
     environment = os.environ | {"PYTHONPATH": str(folder)}
     subprocess.run([sys.executable, __file__, commit, *methods], cwd=folder, env=environment, check=True)
     return folder
@@ -113,7 +114,7 @@ def flags_of(arguments: type) -> list[str]:
 def flags_by_command(checkout: Path) -> dict[str, list[str]]:
     """The flags of each script and subcommand of the checkout that this process imports from."""
     flags = {}
-    for path in [*checkout.glob("*.py"), *checkout.glob("baselines/*.py")]:
+    for path in [*checkout.glob("*.py"), *checkout.glob("baselines/*.py"), *checkout.glob("benchmarks/*.py")]:
         name = ".".join(path.relative_to(checkout).with_suffix("").parts)
         if name == "import_data":
             sources = get_args(get_type_hints(importlib.import_module(name).main)["args"])

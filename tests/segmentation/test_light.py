@@ -1,19 +1,23 @@
 """SAM and the student see recordings in one light. Both are replaced by a segmenter that knows one color."""
 
+import shutil
 from dataclasses import replace
 
 import desk
 import numpy as np
 import pytest
+import tiny_runs
 import torch
 
 import make_masks
 from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json
 from common.data import Dataset
+from common.masks import iou
 from extras import aligned
 from segmentation import sam, teacher
 from segmentation.student import Student, save_student
+from trained.inference import TrainedRun
 
 
 def by_color(frames):
@@ -54,6 +58,22 @@ def test_the_agent_is_found_in_another_light(args, way):
     assert held_out_iou(replace(args, **flags, name="stored", align=False)) < 0.5
     with pytest.raises(UserError, match="relit was True, is False"):
         make_masks.main(replace(args, **flags, align=False))
+
+
+def test_a_loaded_run_makes_the_stored_masks_in_another_light(args):
+    make_masks.main(replace(args, student=args.data_dir / "student.pt"))
+    flags = "--env desk --mask-source sam --stages lam --lam-updates 1 --encoder patch --variant x"
+    tiny_runs.run("masklam", args.data_dir, *flags.split(), "--data-dir", str(args.data_dir))
+    folder = args.data_dir / "runs/masklam/desk/x/seed1"
+    test_set = Dataset(args.data_dir, "desk", "test", mask_source="sam")
+    frames, packed = (test_set.read(name, np.arange(6, 12)[None])[0].numpy() for name in ("frames", "masks"))
+    stored = np.unpackbits(packed).reshape(frames.shape[:3]) > 0
+    assert iou(by_color(frames).numpy(), stored).mean() < 0.5
+    for segmenter in (None, args.data_dir / "student.pt"):
+        assert iou(TrainedRun(folder, "cpu", segmenter=segmenter).masks(frames), stored).min() > 0.97
+    shutil.rmtree(args.folder / "train")
+    with pytest.warns(UserWarning, match="not relit"):
+        TrainedRun(folder, "cpu").masks(frames)
 
 
 def test_a_student_is_taught_in_one_light(args, monkeypatch):

@@ -1,0 +1,163 @@
+"""A run does what a sweep or a notebook tells it, or ends in one line."""
+
+import dataclasses
+import os
+import re
+import resource
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+import tyro
+import yaml
+from checkout import ROOT
+from research import FAST, TINY, python, result
+
+import export_latents
+import make_dataset
+import masklam
+from common.cli import UserError, write_arrays
+
+
+def parsed(command, monkeypatch):
+    """The arguments with which a script would run."""
+
+    def stop(*args, parse=tyro.cli, **kwargs):
+        raise StopIteration(parse(*args, **kwargs))
+
+    with monkeypatch.context() as patch, pytest.raises(StopIteration) as stopped:
+        patch.setattr(tyro, "cli", stop)
+        python(command)
+    return stopped.value.value
+
+
+@pytest.mark.parametrize(
+    ("script", "spelled", "plain"),
+    [
+        ("masklam.py", "--loss_mask=False --laptop=True --quick=False", "--no-loss-mask --laptop"),
+        ("masklam.py", "--loss-mask false --quick True --variant=False", "--no-loss-mask --quick --variant False"),
+        ("lapo.py", "--laptop --laptop=0", ""),
+        *((f"{name}.py", "--quick=True", "--quick") for name in ("laof", "laom_labels", "lapo_slots", "linear_lam")),
+        ("baselines/idm.py", "--laptop=true --crop=false", "--laptop --no-crop"),
+        ("keypoint_policy.py", "--actions=true --align=False", "--actions true --no-align"),
+        ("make_dataset.py", "--laptop=True", "--laptop"),
+        ("make_masks.py", "--distill=True", "--distill"),
+        ("label_actions.py", "--align=False", "--no-align"),
+        ("import_data.py videos a --name b", "--add=True", "--add"),
+        ("evaluate.py run", "--capture_video=True", "--capture-video"),
+    ],
+)
+def test_both_spellings_of_a_switch(script, spelled, plain, monkeypatch):
+    assert vars(parsed(f"{script} {spelled}", monkeypatch)) == vars(parsed(f"{script} {plain}", monkeypatch))
+
+
+def test_the_manuals_sweep(monkeypatch):
+    from wandb.sdk.launch.sweeps.utils import create_sweep_command_args
+
+    sweep = yaml.safe_load(re.search(r"```yaml\n(.*?)```", (ROOT / "docs/runs.md").read_text(), re.DOTALL)[1])
+    for index in (0, -1):
+        point = {name: each.get("values", [each.get("value")])[index] for name, each in sweep["parameters"].items()}
+        macros = create_sweep_command_args({"args": {name: {"value": value} for name, value in point.items()}})
+        words = [word for part in sweep["command"][3:] for word in macros.get(part.strip("${}"), [part])]
+        args = parsed(" ".join([sweep["program"], *words]), monkeypatch)
+        assert vars(args) == vars(masklam.defaults(args.env, False, True)) | point | {"track": True}
+
+
+def process(*words, **variables):
+    environment = os.environ | {"PYTHONPATH": str(ROOT)} | variables
+    return subprocess.run([sys.executable, *words], env=environment, capture_output=True, text=True)
+
+
+@pytest.mark.slow
+def test_sweep_of_a_switch(case, tmp_path):
+    case("sweep_of_a_switch")
+    sweep = {"MODE": "offline", "SWEEP_ID": "abc", "RUN_ID": "r1", "SWEEP_PARAM_PATH": "point.yaml"}
+    sweep |= {"ERROR_REPORTING": "false"} | {f"{name}_DIR": str(tmp_path) for name in ("CACHE", "CONFIG", "DATA")}
+    variables = {f"WANDB_{name}": value for name, value in sweep.items()}
+    words = f"-m masklam {FAST} --track --variant a".split()
+    assert "the sweep sets loss_mask to False, but the run has True" in process(*words, **variables).stderr
+    assert process(*words, "--loss_mask=False", **variables).returncode == 0
+    assert result("a")["args"]["loss_mask"] is False
+
+
+def test_a_preset_in_the_constructor_is_refused(case):
+    case("notebook")
+    with pytest.raises(UserError, match=r"defaults\('d', quick=False, laptop=True\)"):
+        masklam.main(masklam.Args(env="d", laptop=True, stages="lam", lam_updates=1, batch_size=2, probe_size=2))
+    with pytest.raises(UserError, match=r"defaults\('cheetah-run', quick=True\)"):
+        make_dataset.main(make_dataset.Args(quick=True))
+    assert not Path("runs").exists()
+
+
+def test_paths_may_be_strings(case):
+    case("notebook")
+    short = {"stages": "lam", "lam_updates": 1, "encoder": "patch", "variant": "a"}
+    masklam.main(dataclasses.replace(masklam.defaults("d", True), data_dir="data", runs_dir="runs", **short))
+    export_latents.main(export_latents.Args("runs/masklam/d/a/seed1", data_dir="data"))
+    assert np.load("runs/masklam/d/a/seed1/latents/d/test.npz")["z"].shape == (49, 128)
+
+
+@pytest.mark.slow
+def test_an_interrupt_after_a_run_leaves_ipython_alive(case, tmp_path):
+    case("notebook")
+    cells = ["import signal; signal.signal(2, signal.default_int_handler)", f"%run mine.py {FAST} --variant a"]
+    cells += ["try: signal.raise_signal(2)", "except KeyboardInterrupt: print('still' + ' here')"]
+    assert "still here" in process("-m", "IPython", "-c", "\n".join(cells), IPYTHONDIR=str(tmp_path)).stdout
+    assert "trained" in result("a", "mine")
+
+
+@pytest.mark.parametrize("dimensions", [1, 2])
+def test_two_latent_dimensions(case, dimensions):
+    case("two_latent_dimensions")
+    python(f"masklam.py {FAST} --latent-dim {dimensions} --variant a")
+    python("export_latents.py runs/masklam/d/a/seed1")
+    assert np.load("runs/masklam/d/a/seed1/latents/d/test.npz")["z"].shape == (49, dimensions)
+
+
+def test_batch_of_one(case):
+    case("batch_of_one")
+    with pytest.raises(UserError, match=r"--batch-size 1: .* at least 2"):
+        python("masklam.py --env d --laptop --lam-updates 4 --decoder-updates 10 --policy-updates 4 --batch-size 1")
+    assert not Path("runs").exists()
+
+
+@pytest.mark.slow
+def test_checkpoint_does_not_fit(case):
+    case("checkpoint_does_not_fit")
+    limit = "import resource, runpy; resource.setrlimit(resource.RLIMIT_FSIZE, (409_600, 409_600))"
+    program = f"{limit}; runpy.run_module('masklam', run_name='__main__', alter_sys=True)"
+    error = process("-c", program, *TINY.split(), "--variant", "a").stderr
+    assert "Traceback" not in error and "a/seed1/lam.pt cannot be written (File too large)" in error
+    python(f"masklam.py {TINY} --variant a")
+    assert "trained" in result("a")
+
+
+def test_a_shard_does_not_fit(tmp_path):
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, limits[1]))
+    try:
+        with pytest.raises(UserError, match=r"a\.h5 cannot be written \(File too large\)"):
+            write_arrays(tmp_path / "a.h5", {"x": np.ones(1 << 20)})
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    assert not list(tmp_path.iterdir())
+
+
+def test_other_working_directory(case, monkeypatch):
+    case("other_working_directory")
+    python(f"masklam.py {FAST} --variant a")
+    Path("runs/masklam/d/a/seed1").rename("elsewhere/best")
+    monkeypatch.chdir("elsewhere")
+    for command in ("export_latents.py best", f"masklam.py {FAST}", "label_actions.py --env d"):
+        with pytest.raises(UserError, match=r"elsewhere/data/d .*--data-dir"):
+            python(command)
+
+
+@pytest.mark.slow
+def test_script_in_subfolder(case):
+    if Path(sys.prefix).resolve() != ROOT / ".venv":
+        pytest.skip("needs the environment of `make install`")
+    case("script_in_subfolder")
+    assert "--loss-mask" in process("ideas/mine.py", "--help", PYTHONPATH="").stdout
