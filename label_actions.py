@@ -61,6 +61,7 @@ USELESS = 0.9  # an error of this share of the mean action's is no better than i
 FAR = 1.5  # a recording's distance from the labelled poses, relative to that in the cross-validation
 
 CODE_DIM = 48
+LATENT_DIM = 128  # principal components of z; motion has little variance beside the pose
 LANDMARKS = 384  # of the Nystroem approximation of the RBF kernel
 MAX_SAMPLES = 3000  # for principal components, and for cross-validation
 STRETCH = 50  # consecutive labels, by which cross-validation samples them
@@ -123,7 +124,7 @@ def learned_coder(args: Args, joined: borrowed.Joined, device: torch.device) -> 
 def latent_coder(encode: Callable[[Dataset, np.ndarray], np.ndarray], train_set: Dataset) -> Callable[[Dataset], Codes]:
     """A function from a split to the principal components of its latent actions."""
     sample = encode(train_set, train_set.some(MAX_SAMPLES))
-    pca = PCA(min(CODE_DIM, *sample.shape), random_state=0).fit(sample)
+    pca = PCA(min(LATENT_DIM, *sample.shape), random_state=0).fit(sample)
 
     def codes(dataset: Dataset) -> Codes:
         code = np.empty((dataset.shard_start[-1], pca.n_components_), np.float32)
@@ -469,7 +470,8 @@ def main(args: Args) -> None:
     files = [path, *labels.files(train_set, args.name), *labels.files(test_set, args.name)]
 
     def latent_actions(dataset: Dataset, t: np.ndarray) -> np.ndarray:
-        dataset.offset = getattr(run_args, "offset", 1)  # some methods compare frames that lie further apart
+        # Some methods compare frames that lie further apart.
+        dataset.offset = max(getattr(run_args, "offset", 1), getattr(model, "decoder_offset", 1))
         return outputs(partial(script.encode, model, args=run_args), dataset, fields, t, device).numpy()
 
     if not all(file.exists() for file in files):

@@ -173,6 +173,7 @@ QUICK |= {"lam_labels": 5000, "lam_warmup": 0.1, "augment": False, "label_weight
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = {"idm_scale": 1, "head_dim": 256, "lam_labels": 20_000, "lam_warmup": 0.1, "lam_lr": 1e-3}
 LAPTOP_LAM |= {"augment": False, "label_weight": 1.0, "max_offset": 1}
+LAPTOP_SUITES: dict[str, dict[str, Any]] = {}
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
@@ -197,6 +198,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
         changes |= LAPTOP | LAPTOP_LAM | {"crop": env in TASKS and not dmw}  # a crop would cut off objects
+        changes |= LAPTOP_SUITES.get(TASKS[env].suite, {}) if env in TASKS else {}
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 
@@ -569,12 +571,12 @@ def train_lam(run: Run, args: Args, model: nn.Module, batches: Batches, train_se
     def draw() -> None:
         pictures.held_out(run.dir / "world_model.png", partial(world_model, model, args=args), test_set, FIELDS, device)
 
-    def probe(max_samples: int = 10 * args.probe_size, control: bool = True) -> dict[str, Any]:
-        return evaluation.probe(latents, train_set, test_set, FIELDS, device, most=max_samples, control=control)
+    def probe() -> dict[str, Any]:
+        return evaluation.probe(latents, train_set, test_set, FIELDS, device, most=10 * args.probe_size)
 
     def interim_probe() -> dict[str, Any]:
         model.eval()  # else batch norm would learn from held-out frames
-        metrics = probe(args.probe_size, control=False)
+        metrics = evaluation.interim_probe(latents, train_set, test_set, FIELDS, device, args.probe_size)
         model.train()
         return metrics
 
@@ -685,8 +687,8 @@ def main(args: Args) -> None:
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
     budgets = run.budgets_left(args) if action_dim else []
     if args.decode_first and budgets:
-        infer = partial(encode, model, args=args)
-        latents, held_out = (cloning.Latents(infer, split, FIELDS, device) for split in (train_set, test_set))
+        infer, k = partial(encode, model, args=args), getattr(model, "decoder_offset", 1)
+        latents, held_out = (cloning.Latents(infer, split, FIELDS, device, k) for split in (train_set, test_set))
         for count in budgets:
             actions = decode_videos(run, args, count, latents, held_out)
             clone_actions(run, args, count, actions, train_set, test_set)

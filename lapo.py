@@ -38,6 +38,10 @@ from common.tasks import TASKS, is_meta_world
 
 # isort: split
 # --- method: imports ---
+from dataclasses import field
+
+from common.cli import UserError
+
 # --- end method ---
 
 
@@ -92,6 +96,23 @@ class Args:
     """channel multiplier of the IDM's encoder"""
     fdm_scale: int = 6
     """channel multiplier of the FDM's encoder and decoder"""
+    warp: bool = field(default=False, kw_only=True)
+    """the FDM predicts a flow from z and warps the current frame, instead of painting the next one"""
+    frame_codes: bool = field(default=False, kw_only=True)
+    """the IDM encodes each frame on its own, and an MLP reads the codes and their differences"""
+    predict_later: bool = field(default=False, kw_only=True)
+    """the FDM predicts o_{t+k}, which the IDM saw, instead of o_{t+1}; action decoders read z at k = --max-offset"""
+    lam_size: int | None = field(default=None, kw_only=True)
+    """the IDM and FDM see larger frames averaged down to so many pixels, a multiple of 8"""
+    max_offset: int = field(default=1, kw_only=True)
+    """largest k of the frame o_{t+k} that the IDM sees during training"""
+
+    def __post_init__(self) -> None:
+        if self.lam_size is not None and (self.lam_size < 8 or self.lam_size % 8):
+            raise UserError(f"--lam-size {self.lam_size}: must be a positive multiple of 8")
+        if self.frame_codes and self.batch_size < 2:
+            raise UserError(f"--batch-size {self.batch_size}: the batch norm of --frame-codes needs at least 2")
+
     # --- end method ---
     probe_size: int = 10_000
     """transitions of each split for the NMSE during stage 1; before and after ten times as many, which lowers it"""
@@ -150,7 +171,12 @@ QUICK = {"idm_scale": 1, "fdm_scale": 1, "policy_scale": 1, "batch_size": 32, "l
 QUICK |= {"policy_updates": 300, "policy_lr": 1e-3, "decoder_updates": 2000, "num_labels": (5000,), "probe_size": 1000}
 QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
-LAPTOP_LAM = {"idm_scale": 2, "fdm_scale": 1}
+LAPTOP_LAM = {"warp": True, "frame_codes": True, "predict_later": True, "max_offset": 4, "lam_size": 64}
+LAPTOP_LAM |= {"idm_scale": 1, "fdm_scale": 1, "batch_size": 32, "lam_lr": 3e-3}
+LAPTOP_SUITES = {  # a linear probe reads more from a wide z, but needs more labels than most recordings have
+    "dcs": {"latent_dim": 1024, "probe_size": 2400, "lam_updates": 4500},
+    "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_updates": 1500},
+}
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
@@ -174,6 +200,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
         changes |= LAPTOP | LAPTOP_LAM | {"crop": env in TASKS and not dmw}  # a crop would cut off objects
+        changes |= LAPTOP_SUITES.get(TASKS[env].suite, {}) if env in TASKS else {}
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 
@@ -307,20 +334,73 @@ class ForwardModel(nn.Module):
         return torch.tanh(self.decoder(x).float()) / 2  # in bfloat16 it would be 1 too soon
 
 
+class WarpModel(nn.Sequential):
+    """The FDM of --warp. It can only move pixels, so z has to hold the motion."""
+
+    def __init__(self, scale: int, size: int, latent_dim: int) -> None:
+        shape = (2, size // 4, size // 4)
+        hidden, output = nn.Linear(latent_dim, 64 * scale), nn.Linear(64 * scale, math.prod(shape))
+        super().__init__(hidden, nn.GELU(), output, nn.Unflatten(1, shape))
+
+    def flow(self, z: Tensor, size: int) -> Tensor:
+        """How far right and down each pixel of the predicted frame has moved, (B, 2, size, size); a frame is 2 wide."""
+        coarse = 0.05 * super().forward(z).float()  # a warp learns only from near the identity
+        return F.interpolate(coarse, size, mode="bilinear")
+
+    def forward(self, frame: Tensor, z: Tensor) -> Tensor:
+        size = frame.shape[-1]
+        # Not F.affine_grid: autocast would round its coordinates by as much as a slow agent moves.
+        centers = (2 * torch.arange(size, device=z.device) + 1) / size - 1
+        sources = torch.stack(torch.meshgrid(centers, centers, indexing="xy")) - self.flow(z, size)
+        return F.grid_sample(frame, sources.movedim(1, -1), padding_mode="border", align_corners=False)
+
+
+class FrameCodes(nn.Sequential):
+    """The IDM of --frame-codes: windows (B, F, in_channels, H, W) to z (B, d_z)."""
+
+    def __init__(self, in_channels: int, args: Args, size: int, code_dim: int = 32, hidden_dim: int = 256) -> None:
+        trunk, *head = Encoder(in_channels, args.idm_scale, size, 128, args.encoder)
+        head += [nn.BatchNorm1d(128), nn.GELU(), nn.Linear(128, code_dim), nn.BatchNorm1d(code_dim, affine=False)]
+        mlp = [nn.Linear(6 * code_dim, hidden_dim), nn.BatchNorm1d(hidden_dim), nn.GELU()]
+        mlp += [nn.Linear(hidden_dim, args.latent_dim), nn.LayerNorm(args.latent_dim, elementwise_affine=False)]
+        super().__init__(trunk, nn.Sequential(*head), nn.Sequential(*mlp, nn.GELU()))
+
+    def forward(self, window: Tensor) -> Tensor:
+        trunk, head, mlp = self
+        frames = window.flatten(0, 1).contiguous(memory_format=torch.channels_last)
+        codes = head(trunk(frames)).unflatten(0, window.shape[:2])
+        changes = torch.cat([codes[:, CURRENT], codes[:, LATER]], dim=1).diff(dim=1)
+        return mlp(torch.cat([codes[:, 2], changes.flatten(1)], dim=1))
+
+
 class LatentActionModel(nn.Module):
     """IDM and FDM on windows of frames (B, F, 3, H, W)."""
 
     def __init__(self, args: Args, size: int, action_dim: int) -> None:
         super().__init__()
-        self.idm = Encoder(2 * 3 * 3, args.idm_scale, size, args.latent_dim, args.encoder)
-        self.fdm = ForwardModel(3 * 3, args.fdm_scale, size, args.latent_dim, args.encoder)
+        self.args = args
+        self.decoder_offset = args.max_offset if args.predict_later else 1  # k of the z that action decoders read
+        size = min(size, args.lam_size or size)
+        if args.frame_codes:
+            self.idm = FrameCodes(3, args, size)
+        else:
+            self.idm = Encoder(2 * 3 * 3, args.idm_scale, size, args.latent_dim, args.encoder)
+        shape = args.fdm_scale, size, args.latent_dim
+        if args.warp:
+            self.fdm = WarpModel(*shape)
+        else:
+            self.fdm = ForwardModel(3 * 3, *shape, args.encoder)
 
     def infer(self, window: Tensor) -> Tensor:
         """The latent action (B, d_z) between the current stack and the one that ends k frames later."""
-        return self.idm(torch.cat([window[:, CURRENT], window[:, LATER]], dim=1).flatten(1, 2))
+        if not self.args.frame_codes:
+            window = torch.cat([window[:, CURRENT], window[:, LATER]], dim=1).flatten(1, 2)
+        return self.idm(window)
 
     def predict(self, window: Tensor, z: Tensor) -> Tensor:
         """The next frame (B, 3, H, W) after the current stack."""
+        if self.args.warp:
+            return self.fdm(window[:, 2], z)
         return self.fdm(window[:, CURRENT].flatten(1, 2), z)
 
 
@@ -333,12 +413,14 @@ FIELDS = ["frames"]  # what of a batch `model_inputs` looks at
 
 def model_inputs(batch: Batch, args: Args) -> Tensor:
     """What the networks see of a batch: windows (B, F, 3, H, W)."""
-    return normalise(batch["frames"])
+    return normalise(batch["frames"], args.lam_size)
 
 
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Mean squared error of the predicted next frame over all pixels (the paper's equation 1)."""
     window = model_inputs(batch, args)
+    if args.predict_later:
+        window[:, NEXT] = window[:, -1]
     prediction = model.predict(window, model.infer(window))
     return {"loss": F.mse_loss(prediction.float(), window[:, NEXT])}
 
@@ -347,6 +429,8 @@ def world_model(model: LatentActionModel, batch: Batch, args: Args) -> dict[str,
     """Rows of pictures (B, 3, H, W): true and predicted frames, and how far both are off the next one (black: not)."""
     window = model_inputs(batch, args)
     rows = {"o(t)": window[:, 2], "o(t+1)": window[:, NEXT], "predicted": model.predict(window, model.infer(window))}
+    if args.warp:
+        rows["flow"] = pictures.flow_colors(model.fdm.flow(model.infer(window), window.shape[-1]))
     errors = {f"error of\n{name}": 2 * (rows[name] - rows["o(t+1)"]).abs() - 0.5 for name in ("predicted", "o(t)")}
     return rows | errors
 
@@ -434,12 +518,12 @@ def train_lam(run: Run, args: Args, model: nn.Module, batches: Batches, train_se
     def draw() -> None:
         pictures.held_out(run.dir / "world_model.png", partial(world_model, model, args=args), test_set, FIELDS, device)
 
-    def probe(max_samples: int = 10 * args.probe_size, control: bool = True) -> dict[str, Any]:
-        return evaluation.probe(latents, train_set, test_set, FIELDS, device, most=max_samples, control=control)
+    def probe() -> dict[str, Any]:
+        return evaluation.probe(latents, train_set, test_set, FIELDS, device, most=10 * args.probe_size)
 
     def interim_probe() -> dict[str, Any]:
         model.eval()  # else batch norm would learn from held-out frames
-        metrics = probe(args.probe_size, control=False)
+        metrics = evaluation.interim_probe(latents, train_set, test_set, FIELDS, device, args.probe_size)
         model.train()
         return metrics
 
@@ -537,7 +621,7 @@ def main(args: Args) -> None:
     decoder = ActionDecoder(args.latent_dim, action_dim or 1)  # without actions it is never trained
     # --- method: stages ---
     model = LatentActionModel(args, size, action_dim)
-    lam_batches = partial(batches, FIELDS)
+    lam_batches = partial(batches, FIELDS, max_offset=args.max_offset)
     # --- end method ---
     for network in (policy, decoder, model):
         network.apply(orthogonal_init).to(device, memory_format=torch.channels_last)
@@ -546,8 +630,8 @@ def main(args: Args) -> None:
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
     budgets = run.budgets_left(args) if action_dim else []
     if args.decode_first and budgets:
-        infer = partial(encode, model, args=args)
-        latents, held_out = (cloning.Latents(infer, split, FIELDS, device) for split in (train_set, test_set))
+        infer, k = partial(encode, model, args=args), getattr(model, "decoder_offset", 1)
+        latents, held_out = (cloning.Latents(infer, split, FIELDS, device, k) for split in (train_set, test_set))
         for count in budgets:
             actions = decode_videos(run, args, count, latents, held_out)
             clone_actions(run, args, count, actions, train_set, test_set)

@@ -27,7 +27,7 @@ import gymnasium
 import numpy as np
 import tyro
 
-from common.arguments import convert_paths
+from common.arguments import convert_paths, given_fields
 from common.cli import UserError, env_and_presets, in_processes, keep_settings, read_json, require_preset, write_arrays
 from common.installation import python_command
 from common.sim.distractors import DistractorConfig
@@ -44,6 +44,9 @@ TIMED_STEPS = 5
 LAPTOP_NOISE: dict[str, Any] = {"action_noise": 0.2, "noise_correlation": 0.0}
 CHEETAH_NOISE: dict[str, Any] = {"action_noise": 0.15, "noise_correlation": 0.8}
 LAPTOP_TRANSITIONS, CHEETAH_TRANSITIONS = 200_000, 400_000
+# Meta-World renders three times as slowly, and its objects need the paper's 128 pixels.
+LAPTOP_DMW: dict[str, Any] = {"train_transitions": 30_000, "test_transitions": 6400, "shard_transitions": 2000}
+LAPTOP_DMW |= {"episode_length": 200, "quality": "draft", "image_size": 128, "action_noise": 0.0}
 
 
 @dataclass(frozen=True)
@@ -91,7 +94,7 @@ class Args:
     seed: int = 0
     """another seed gives other episodes; the clips of each split stay the same"""
     laptop: bool = False
-    """the data of the method scripts' --laptop: noisy demonstrations, antialiased, with many synthetic backgrounds"""
+    """the data of the method scripts' --laptop, with synthetic backgrounds; action noise on the Control Suite"""
     noise_correlation: float = 0.0
     """correlation of --action-noise between consecutive steps, from 0 to below 1"""
 
@@ -108,25 +111,30 @@ class Args:
             object.__setattr__(self, "noise_correlation", 0.0)
 
 
+def laptop_defaults(env: str) -> Args:
+    """Those of --laptop, without LAPTOP_DMW."""
+    return replace(
+        defaults(env, quick=True),
+        train_transitions=CHEETAH_TRANSITIONS if env == "cheetah-run" else LAPTOP_TRANSITIONS,
+        test_transitions=10_000,
+        shard_transitions=5000,
+        episode_length=get_task(env).max_steps,
+        renders=("distractor",),
+        quality="smooth",  # edges tell the joint angles to less than a pixel
+        backgrounds="synthetic",
+        num_videos=64,
+        quick=False,
+        laptop=True,
+        **(CHEETAH_NOISE if env == "cheetah-run" else LAPTOP_NOISE),
+    )
+
+
 def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     """The defaults for a task; the other arguments on the command line override them."""
     task = get_task(env)
     dmw = task.suite == "dmw"
     if laptop:
-        return replace(
-            defaults(env, quick=True),
-            train_transitions=CHEETAH_TRANSITIONS if env == "cheetah-run" else LAPTOP_TRANSITIONS,
-            test_transitions=10_000,
-            shard_transitions=5000,
-            episode_length=task.max_steps,
-            renders=("distractor",),
-            quality="smooth",  # edges tell the joint angles to less than a pixel
-            backgrounds="synthetic",
-            num_videos=64,
-            quick=False,
-            laptop=True,
-            **(CHEETAH_NOISE if env == "cheetah-run" else LAPTOP_NOISE),
-        )
+        return replace(laptop_defaults(env), **(LAPTOP_DMW if dmw else {}))
     if quick:
         return Args(
             env=env,
@@ -164,13 +172,20 @@ def keep_noise(args: Args) -> Args:
 
 
 def keep_size(args: Args) -> Args:
-    """The arguments; but a --laptop cheetah that was begun with the size of the other tasks resumes with that size."""
+    """The arguments; but a --laptop dataset that was begun with the preset's values of other tasks keeps them."""
     meta = args.data_dir / args.env / "meta.json"
-    is_preset = args.laptop and args.env == "cheetah-run" and args.train_transitions == CHEETAH_TRANSITIONS
-    if not (is_preset and meta.exists()) or read_json(meta).get("train_transitions") != LAPTOP_TRANSITIONS:
+    if not (args.laptop and meta.exists()):
         return args
-    print(f"{meta.parent} keeps its {LAPTOP_TRANSITIONS:,} transitions; for the preset's, take another --data-dir")
-    return replace(args, train_transitions=LAPTOP_TRANSITIONS)
+    begun, preset = read_json(meta), vars(defaults(args.env, False, laptop=True))
+    earlier = vars(replace(laptop_defaults(args.env), train_transitions=LAPTOP_TRANSITIONS))
+    unset = [
+        name for name, value in preset.items() if getattr(args, name) == value and name not in given_fields(sys.argv)
+    ]
+    kept = {name: earlier[name] for name in unset if begun.get(name) == earlier[name] != preset[name]}
+    if kept:
+        flags = " ".join(f"--{name.replace('_', '-')} {value}" for name, value in kept.items())
+        print(f"{meta.parent} keeps its {flags}; for the preset's, take another --data-dir")
+    return replace(args, **kept)
 
 
 def ar1_noise(seed: int, deviation: float, correlation: float, size: int) -> Iterator[np.ndarray]:

@@ -39,7 +39,10 @@ from common.tasks import TASKS, is_meta_world
 
 # isort: split
 # --- method: imports ---
-from common.masks import dilate, occlusion, unpack_masks
+from dataclasses import field
+
+from common.cli import UserError
+from common.masks import dilate, occlusion, resize, unpack_masks
 
 # --- end method ---
 
@@ -95,6 +98,14 @@ class Args:
     """channel multiplier of the IDM's encoder"""
     fdm_scale: int = 6
     """channel multiplier of the FDM's encoder and decoder"""
+    warp: bool = field(default=False, kw_only=True)
+    """the FDM predicts a flow from z and warps the current frame, instead of painting the next one"""
+    frame_codes: bool = field(default=False, kw_only=True)
+    """the IDM encodes each frame on its own, and an MLP reads the codes and their differences"""
+    predict_later: bool = field(default=False, kw_only=True)
+    """the FDM predicts o_{t+k}, which the IDM saw, instead of o_{t+1}; action decoders read z at k = --max-offset"""
+    lam_size: int | None = field(default=None, kw_only=True)
+    """the IDM and FDM see larger frames averaged down to so many pixels, a multiple of 8"""
     loss_mask: bool = True
     """count only the agent's pixels of the next frame; --no-loss-mask counts all of them"""
     mask_channel: bool = True
@@ -117,6 +128,10 @@ class Args:
     """area of a gray rectangle over the agent, as a share of its bounding box (0 to 0.75), one per window"""
 
     def __post_init__(self) -> None:
+        if self.lam_size is not None and (self.lam_size < 8 or self.lam_size % 8):
+            raise UserError(f"--lam-size {self.lam_size}: must be a positive multiple of 8")
+        if self.frame_codes and self.batch_size < 2:
+            raise UserError(f"--batch-size {self.batch_size}: the batch norm of --frame-codes needs at least 2")
         if self.input_mask:  # the mask is in the frames already
             self.loss_mask = self.mask_channel = False
 
@@ -178,7 +193,12 @@ QUICK = {"idm_scale": 1, "fdm_scale": 1, "policy_scale": 1, "batch_size": 32, "l
 QUICK |= {"policy_updates": 300, "policy_lr": 1e-3, "decoder_updates": 2000, "num_labels": (5000,), "probe_size": 1000}
 QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
-LAPTOP_LAM = {"idm_scale": 2, "fdm_scale": 1, "max_offset": 1, "predict_mask": 0.1, "latent_tanh": True}
+LAPTOP_LAM = {"warp": True, "frame_codes": True, "predict_later": True, "max_offset": 4, "lam_size": 64}
+LAPTOP_LAM |= {"idm_scale": 1, "fdm_scale": 1, "batch_size": 32, "lam_lr": 3e-3}
+LAPTOP_SUITES = {  # a linear probe reads more from a wide z, but needs more labels than most recordings have
+    "dcs": {"latent_dim": 1024, "probe_size": 2400, "lam_updates": 4500},
+    "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_updates": 1500},
+}
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
@@ -202,6 +222,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
         changes |= LAPTOP | LAPTOP_LAM | {"crop": env in TASKS and not dmw}  # a crop would cut off objects
+        changes |= LAPTOP_SUITES.get(TASKS[env].suite, {}) if env in TASKS else {}
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 
@@ -337,6 +358,45 @@ class ForwardModel(nn.Module):
         return torch.tanh(self.decoder(x).float()) / 2  # in bfloat16 it would be 1 too soon
 
 
+class WarpModel(nn.Sequential):
+    """The FDM of --warp. It can only move pixels, so z has to hold the motion."""
+
+    def __init__(self, scale: int, size: int, latent_dim: int) -> None:
+        shape = (2, size // 4, size // 4)
+        hidden, output = nn.Linear(latent_dim, 64 * scale), nn.Linear(64 * scale, math.prod(shape))
+        super().__init__(hidden, nn.GELU(), output, nn.Unflatten(1, shape))
+
+    def flow(self, z: Tensor, size: int) -> Tensor:
+        """How far right and down each pixel of the predicted frame has moved, (B, 2, size, size); a frame is 2 wide."""
+        coarse = 0.05 * super().forward(z).float()  # a warp learns only from near the identity
+        return F.interpolate(coarse, size, mode="bilinear")
+
+    def forward(self, frame: Tensor, z: Tensor) -> Tensor:
+        size = frame.shape[-1]
+        # Not F.affine_grid: autocast would round its coordinates by as much as a slow agent moves.
+        centers = (2 * torch.arange(size, device=z.device) + 1) / size - 1
+        sources = torch.stack(torch.meshgrid(centers, centers, indexing="xy")) - self.flow(z, size)
+        return F.grid_sample(frame, sources.movedim(1, -1), padding_mode="border", align_corners=False)
+
+
+class FrameCodes(nn.Sequential):
+    """The IDM of --frame-codes: windows (B, F, in_channels, H, W) to z (B, d_z)."""
+
+    def __init__(self, in_channels: int, args: Args, size: int, code_dim: int = 32, hidden_dim: int = 256) -> None:
+        trunk, *head = Encoder(in_channels, args.idm_scale, size, 128, args.encoder)
+        head += [nn.BatchNorm1d(128), nn.GELU(), nn.Linear(128, code_dim), nn.BatchNorm1d(code_dim, affine=False)]
+        mlp = [nn.Linear(6 * code_dim, hidden_dim), nn.BatchNorm1d(hidden_dim), nn.GELU()]
+        mlp += [nn.Linear(hidden_dim, args.latent_dim), nn.LayerNorm(args.latent_dim, elementwise_affine=False)]
+        super().__init__(trunk, nn.Sequential(*head), nn.Sequential(*mlp, nn.GELU()))
+
+    def forward(self, window: Tensor) -> Tensor:
+        trunk, head, mlp = self
+        frames = window.flatten(0, 1).contiguous(memory_format=torch.channels_last)
+        codes = head(trunk(frames)).unflatten(0, window.shape[:2])
+        changes = torch.cat([codes[:, CURRENT], codes[:, LATER]], dim=1).diff(dim=1)
+        return mlp(torch.cat([codes[:, 2], changes.flatten(1)], dim=1))
+
+
 class LatentActionModel(nn.Module):
     """IDM and FDM on windows of frames with masks (B, F, 4, H, W)."""
 
@@ -344,18 +404,31 @@ class LatentActionModel(nn.Module):
         super().__init__()
         self.args = args
         self.channels = 4 if args.mask_channel else 3  # that the networks see
-        self.idm = Encoder(2 * 3 * self.channels, args.idm_scale, size, args.latent_dim, args.encoder)
-        size, out_channels = size // args.fdm_reduction, 4 if args.predict_mask else 3
-        self.fdm = ForwardModel(3 * self.channels, args.fdm_scale, size, args.latent_dim, out_channels, args.encoder)
+        self.decoder_offset = args.max_offset if args.predict_later else 1  # k of the z that action decoders read
+        size = min(size, args.lam_size or size)
+        if args.frame_codes:
+            self.idm = FrameCodes(self.channels, args, size)
+        else:
+            self.idm = Encoder(2 * 3 * self.channels, args.idm_scale, size, args.latent_dim, args.encoder)
+        shape = args.fdm_scale, size // args.fdm_reduction, args.latent_dim
+        if args.warp:
+            self.fdm = WarpModel(*shape)
+        else:
+            self.fdm = ForwardModel(3 * self.channels, *shape, 4 if args.predict_mask else 3, args.encoder)
 
     def infer(self, window: Tensor) -> Tensor:
         """The latent action (B, d_z) between the current stack and the one that ends k frames later."""
         seen = window[:, :, : self.channels]
-        z = self.idm(torch.cat([seen[:, CURRENT], seen[:, LATER]], dim=1).flatten(1, 2))
+        if not self.args.frame_codes:
+            seen = torch.cat([seen[:, CURRENT], seen[:, LATER]], dim=1).flatten(1, 2)
+        z = self.idm(seen)
         return F.layer_norm(z, z.shape[1:]).tanh() if self.args.latent_tanh else z
 
     def predict(self, window: Tensor, z: Tensor) -> Tensor:
         """The next frame (B, 3, H, W) after the current stack; with --predict-mask its mask too, (B, 4, H, W)."""
+        if self.args.warp:
+            frame, mask = window[:, 2].split([3, 1], dim=1)
+            return self.fdm(torch.cat([frame, mask - 0.5], dim=1) if self.args.predict_mask else frame, z)
         current = window[:, CURRENT, : self.channels].flatten(1, 2)
         if self.args.fdm_reduction > 1:
             current = F.avg_pool2d(current, self.args.fdm_reduction)
@@ -371,10 +444,11 @@ FIELDS = ["frames", "masks"]  # what of a batch `model_inputs` looks at
 
 def model_inputs(batch: Batch, args: Args) -> Tensor:
     """What the networks see of a batch: windows (B, F, 4, H, W), the mask behind the colours, in which 0 is gray."""
-    frames = normalise(batch["frames"])
-    masks = unpack_masks(batch["masks"], frames.shape[-1])
+    frames = normalise(batch["frames"], args.lam_size)
+    masks = unpack_masks(batch["masks"], batch["frames"].shape[2])
     if args.mask_dilation:
         masks = dilate(masks, args.mask_dilation)
+    masks = resize(masks, frames.shape[-1])
     if args.occlusion:
         hidden = occlusion(masks, args.occlusion)
         frames, masks = frames.masked_fill(hidden, 0.0), masks.masked_fill(hidden, 0.0)
@@ -386,7 +460,7 @@ def masked_error(prediction: Tensor, target: Tensor, mask: Tensor, norm: str) ->
 
     Args:
         prediction, target: (B, 3, H, W).
-        mask: (B, 1, H, W) of zeros and ones. An empty one contributes zero.
+        mask: (B, 1, H, W) from 0 to 1. An empty one contributes zero.
         norm: "sample" divides by the pixels of each sample's mask, "batch" by those of all.
     """
     error = ((prediction - target).square().mean(1, keepdim=True) * mask).sum((1, 2, 3))
@@ -399,6 +473,8 @@ def masked_error(prediction: Tensor, target: Tensor, mask: Tensor, norm: str) ->
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Squared error of the predicted next frame inside the agent's mask; and the share of masks that are empty."""
     window = model_inputs(batch, args)
+    if args.predict_later:
+        window[:, NEXT] = window[:, -1]
     prediction, shape = model.predict(window, model.infer(window)).float().tensor_split([3], dim=1)
     target, mask = window[:, NEXT].split([3, 1], dim=1)
     loss = masked_error(prediction, target, mask, args.mask_norm) if args.loss_mask else F.mse_loss(prediction, target)
@@ -415,6 +491,8 @@ def world_model(model: LatentActionModel, batch: Batch, args: Args) -> dict[str,
     mask = window[:, NEXT, 3:] if args.loss_mask else 1
     prediction = model.predict(window, model.infer(window))[:, :3] * mask
     rows = {"o(t)": window[:, 2, :3], "o(t+1)": window[:, NEXT, :3], "predicted": prediction}
+    if args.warp:
+        rows["flow"] = pictures.flow_colors(model.fdm.flow(model.infer(window), window.shape[-1]) * mask)
     errors = {
         f"error of\n{name}": 2 * (rows[name] - rows["o(t+1)"]).abs() * mask - 0.5 for name in ("predicted", "o(t)")
     }
@@ -504,12 +582,12 @@ def train_lam(run: Run, args: Args, model: nn.Module, batches: Batches, train_se
     def draw() -> None:
         pictures.held_out(run.dir / "world_model.png", partial(world_model, model, args=args), test_set, FIELDS, device)
 
-    def probe(max_samples: int = 10 * args.probe_size, control: bool = True) -> dict[str, Any]:
-        return evaluation.probe(latents, train_set, test_set, FIELDS, device, most=max_samples, control=control)
+    def probe() -> dict[str, Any]:
+        return evaluation.probe(latents, train_set, test_set, FIELDS, device, most=10 * args.probe_size)
 
     def interim_probe() -> dict[str, Any]:
         model.eval()  # else batch norm would learn from held-out frames
-        metrics = probe(args.probe_size, control=False)
+        metrics = evaluation.interim_probe(latents, train_set, test_set, FIELDS, device, args.probe_size)
         model.train()
         return metrics
 
@@ -616,8 +694,8 @@ def main(args: Args) -> None:
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
     budgets = run.budgets_left(args) if action_dim else []
     if args.decode_first and budgets:
-        infer = partial(encode, model, args=args)
-        latents, held_out = (cloning.Latents(infer, split, FIELDS, device) for split in (train_set, test_set))
+        infer, k = partial(encode, model, args=args), getattr(model, "decoder_offset", 1)
+        latents, held_out = (cloning.Latents(infer, split, FIELDS, device, k) for split in (train_set, test_set))
         for count in budgets:
             actions = decode_videos(run, args, count, latents, held_out)
             clone_actions(run, args, count, actions, train_set, test_set)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import itertools
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
@@ -33,13 +34,20 @@ def check(args: Any, is_used: bool, switch: str) -> None:
 
 
 class Latents:
-    """The latent actions of a split, inferred once and kept in memory."""
+    """The latent actions of a split, inferred once and kept in memory. offset: their k, if above the split's."""
 
     def __init__(
-        self, encode: Callable[[Batch], Tensor], dataset: Dataset, fields: Iterable[str], device: torch.device
+        self,
+        encode: Callable[[Batch], Tensor],
+        dataset: Dataset,
+        fields: Iterable[str],
+        device: torch.device,
+        offset: int = 1,
     ) -> None:
         self.dataset, self.device = dataset, device
-        self.z = evaluation.outputs(encode, dataset, fields, dataset.transitions, device, progress="latent actions")
+        windows = copy.copy(dataset)
+        windows.offset = max(offset, dataset.offset)
+        self.z = evaluation.outputs(encode, windows, fields, dataset.transitions, device, progress="latent actions")
 
     def around(self, t: np.ndarray) -> Tensor:
         """Those at OFFSETS from the transitions t, or the nearest ones of the episode: (N, len(OFFSETS) d_z)."""

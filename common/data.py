@@ -31,6 +31,7 @@ from typing import Any
 import h5py
 import numpy as np
 import torch
+import torch.nn.functional as F
 
 from common import advice
 from common.cli import UserError, open_hdf5, read_json
@@ -361,6 +362,13 @@ def random_rows(tensors: Batch, *, batch_size: int, seed: int, device: torch.dev
         yield {name: tensor[chosen] for name, tensor in tensors.items()}
 
 
-def normalise(frames: torch.Tensor) -> torch.Tensor:
-    """uint8 (B, F, H, W, 3) to float32 (B, F, 3, H, W) in [-0.5, 0.5]; the memory stays channels-last."""
-    return frames.movedim(-1, -3).float().div_(255).sub_(0.5)
+def normalise(frames: torch.Tensor, max_size: int | None = None) -> torch.Tensor:
+    """uint8 (B, F, H, W, 3) to float32 (B, F, 3, H, W) in [-0.5, 0.5]; the memory stays channels-last.
+
+    max_size: larger frames are averaged down to it.
+    """
+    frames = frames.movedim(-1, -3)
+    if max_size and frames.shape[-1] > max_size:
+        flat = frames.flatten(0, 1) if frames.is_cpu else frames.flatten(0, 1).float()  # only CPUs resize uint8
+        frames = F.interpolate(flat, max_size, mode="bilinear", antialias=True).unflatten(0, frames.shape[:2])
+    return frames.float().div_(255).sub_(0.5)

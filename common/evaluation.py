@@ -27,6 +27,7 @@ SEED = 0xE7A1  # of the evaluation episodes: the same for all methods and traini
 # Least squares on n samples of d dimensions inflates the test error by about d / (n - d): a quarter at n = 5 d.
 MIN_SAMPLES_PER_DIMENSION = 5
 FINAL_SAMPLES_PER_DIMENSION = 11  # a tenth, for an NMSE that goes into tables
+PAPER_LATENT_DIM = 128
 COLLAPSED = 1e-4  # standard deviation of z, relative to its size
 CALIBRATION_BATCHES, CALIBRATION_BATCH_SIZE = 4, 128
 VIDEO_EPISODES = 4
@@ -214,6 +215,21 @@ def probe(
     if control:
         found |= collapse(outputs(encode, train_set, fields, train_set.some(min(most, 128)), device))
     return found
+
+
+def interim_probe(
+    encode: Callable[[Batch], Tensor],
+    train_set: Dataset,
+    test_set: Dataset,
+    fields: Iterable[str],
+    device: torch.device,
+    max_samples: int,
+) -> dict[str, Any]:
+    """`probe` for a learning curve. Of a wide z it reads only as many dimensions as its samples suffice for."""
+    width = max(max_samples // MIN_SAMPLES_PER_DIMENSION, PAPER_LATENT_DIM)
+    return probe(
+        lambda batch: encode(batch)[:, :width], train_set, test_set, fields, device, most=max_samples, control=False
+    )
 
 
 def env_maker(test_set: Dataset, args: Any) -> Callable[[], gymnasium.Env]:

@@ -14,7 +14,7 @@ from torch import Tensor
 
 from common.cli import atomic_path
 from common.data import Batch, Dataset, normalise, ordered
-from common.masks import unpack_masks
+from common.masks import resize, unpack_masks
 
 
 def save(figure: Any, path: Path) -> None:
@@ -48,6 +48,13 @@ def frame_rows(path: Path, rows: dict[str, Tensor], masks: dict[str, Tensor] | N
     save(figure, path)
 
 
+def flow_colors(flow: Tensor) -> Tensor:
+    """Flows (B, 2, H, W) as images in [-1/2, 1/2]: the hue is the direction, and white is no motion."""
+    from torchvision.utils import flow_to_image  # only here: it is slow to import
+
+    return flow_to_image(flow.float().cpu().nan_to_num()) / 255 - 0.5
+
+
 def held_out(
     path: Path,
     rows: Callable[[Batch], dict[str, Tensor]],
@@ -62,7 +69,7 @@ def held_out(
     masks = {}
     if test_set.has_masks:
         agent = unpack_masks(batch["agent"][:, 3], test_set.image_size)
-        masks = {label: agent for label in drawn if label.startswith("o(t+1)")}
+        masks = {label: resize(agent, row.shape[-1]) for label, row in drawn.items() if label.startswith("o(t+1)")}
     frame_rows(path, drawn, masks, test_set.env)
 
 

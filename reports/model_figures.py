@@ -71,7 +71,8 @@ def eigen_cam(model: Any, window: Tensor) -> Tensor:
     with model.idm[0].register_forward_hook(lambda module, inputs, output: found.append(F.relu(output))):
         model.infer(window)
     left, values, _ = torch.linalg.svd(found[0].flatten(2).mT, full_matrices=False)  # of (B, places, channels)
-    saliency = (left[..., 0] * values[:, :1]).abs().view(-1, 1, *found[0].shape[-2:])
+    saliency = (left[..., 0] * values[:, :1]).abs().view(len(window), -1, *found[0].shape[-2:])
+    saliency = saliency[:, :3][:, -1:]  # that of frame t, if each frame is encoded on its own
     saliency /= saliency.amax((2, 3), keepdim=True).clamp(min=1e-12)
     return F.interpolate(saliency, window.shape[-2:], mode="bilinear")[:, 0]
 

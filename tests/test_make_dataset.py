@@ -242,9 +242,20 @@ def test_a_laptop_cheetah_resumes_with_the_size_that_it_began_with(tmp_path, mon
     (folder / "train" / "00000.h5").unlink()
     make_dataset.main(args)
     assert contents(folder) == before
-    assert "keeps its 5 transitions" in capsys.readouterr().out
+    assert "keeps its --train-transitions 5;" in capsys.readouterr().out
     with pytest.raises(UserError, match="train_transitions was 5, is 15"):
         make_dataset.main(replace(args, train_transitions=15))
+
+
+def test_a_laptop_meta_world_dataset_resumes_as_it_began(tmp_path):
+    sizes = {"train_transitions": 2, "test_transitions": 2, "episode_length": 2, "num_videos": 1, "workers": 1}
+    args = replace(make_dataset.defaults("reach", False, laptop=True), data_dir=tmp_path, **sizes)
+    assert args.image_size == 128
+    make_dataset.main(replace(args, image_size=64, quality="smooth", action_noise=0.2, shard_transitions=5000))
+    before = contents(tmp_path / "reach")
+    (tmp_path / "reach/train/00000.h5").unlink()
+    make_dataset.main(args)
+    assert contents(tmp_path / "reach") == before
 
 
 def test_a_correlation_without_noise_is_no_setting(data_dir):
