@@ -54,6 +54,7 @@ LATENTS = {
     "--predict-mask 1 --latent-tanh --latent-dim 512 --fdm-reduction 2",
     "MaskLAM-patch": "masklam.py --laptop --stages lam --probe-size 100 --batch-size 16 --lam-updates 1500 "
     "--mask-source sam",
+    "MaskLAM-laptop": "masklam.py --laptop --stages lam --mask-source sam",
 }
 IDM = (
     "-m baselines.idm --quick --encoder strided --swap-backgrounds --mask-source sam --idm-updates 1500 --idm-lr 2e-3 "
@@ -68,9 +69,9 @@ class Args:
     """Meta-World tasks"""
     labels: tuple[str, ...] = ("learned",)
     """what the policies clone. learned, pose: actions inferred from that code; LAPO, MaskLAM, MaskLAM-flags,
-    MaskLAM-patch: from their z; IDM: by a supervised inverse dynamics model; IDM-masked: by one that gets masks and
-    several offsets, as the codes do; play: from the learned code with the labels of random play, and none of the
-    task's; alone: only the labelled episodes; true: all true actions"""
+    MaskLAM-patch, MaskLAM-laptop: from their z; IDM: by a supervised inverse dynamics model; IDM-masked: by one that
+    gets masks and several offsets, as the codes do; play: from the learned code with the labels of random play, and
+    none of the task's; alone: only the labelled episodes; true: all true actions"""
     episodes: tuple[int, ...] = (10,)
     """numbers of labelled episodes"""
     seeds: tuple[int, ...] = (1, 2, 3)

@@ -123,9 +123,10 @@ def test_only_the_labelled_actions_count(script, flags, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_killed_run_ends_with_the_same_bits(data_dir, tmp_path):
+@pytest.mark.parametrize("networks", ["", tiny_runs.MOTION])
+def test_a_killed_run_ends_with_the_same_bits(networks, data_dir, tmp_path):
     schedule = "--lam-updates 4 --decoder-updates 4 --policy-updates 4"
-    flags = f"--env planted --data-dir {data_dir} {DECODE_FIRST} {schedule} --cpu-bfloat16"
+    flags = f"--env planted --data-dir {data_dir} {DECODE_FIRST} {networks} {schedule} --cpu-bfloat16"
     stages = ("lam", "decoder-100", "policy-100")
     for name in ("whole", "killed"):
         (tmp_path / name).mkdir()
