@@ -4,7 +4,7 @@ BIN := .venv/bin
 INSTALLED := .venv/installed
 # The quick start is --laptop with fewer videos and updates.
 START := --env cheetah-run --data-dir data/start
-SHORTER := --laptop --lam-updates 2000 --probe-size 1200 --decoder-updates 4000 --policy-updates 8000 --eval-episodes 10
+SHORTER := --laptop --lam-updates 1000 --decoder-updates 4000 --policy-updates 8000 --eval-episodes 10
 # Its masks. sam: distilled from SAM 2.1; gt: the simulator's, which need no download.
 MASKS ?= sam
 LAPO_RUN := runs/lapo/cheetah-run/quickstart/seed1

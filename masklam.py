@@ -196,7 +196,7 @@ QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = {"warp": True, "frame_codes": True, "predict_later": True, "max_offset": 4, "lam_size": 64}
 LAPTOP_LAM |= {"idm_scale": 1, "fdm_scale": 1, "batch_size": 32, "lam_lr": 3e-3}
 LAPTOP_SUITES = {  # a linear probe reads more from a wide z, but needs more labels than most recordings have
-    "dcs": {"latent_dim": 1024, "probe_size": 2400, "lam_updates": 4500},
+    "dcs": {"latent_dim": 1024, "probe_size": 2400, "lam_updates": 2400, "batch_size": 64},
     "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_updates": 1500},
 }
 
