@@ -73,7 +73,7 @@ def probe_of_play(run: Path) -> dict[str, Any]:
         errors = evaluation.nmse(*pairs[0], *pairs[1], 1.0)["nmse_per_dimension"] / variances
         return {"hand": errors[:HAND].mean(), "gripper": errors[HAND]}
 
-    return {f"k={k}": at_offset(k) for k in (0, 1, model.decoder_offset)}
+    return {f"k={k}": at_offset(k) for k in (0, 1, args.max_offset)}
 
 
 def measure(args: Args, task: str) -> dict[str, dict[str, Any]]:
@@ -85,7 +85,7 @@ def measure(args: Args, task: str) -> dict[str, dict[str, Any]]:
     ten_episodes.execute(folders, env, "data", data, "--davis-dir", args.davis_dir)
     if not (quality := folders.data_dir / env / "sam.quality.json").exists():
         ten_episodes.prepare(folders, env)
-    records = {}
+    records: dict[str, dict[str, Any]] = {}
     for method in args.methods:
         run = ten_episodes.train(folders, env, method, 1, f"{METHODS[method]} {STAGE_1} {PLAY_FLAGS * is_play}")
         records[method] = collect.describe(run) | {"mask_iou": read_json(quality)["test/distractor"]["iou"]}

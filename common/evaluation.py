@@ -268,10 +268,15 @@ def episode_seed(episode: int, eval_seed: int) -> int:
     return int(np.random.SeedSequence([SEED, episode, eval_seed]).generate_state(1)[0])
 
 
-def history_of(act: Callable[[Tensor], Tensor], default: int = HISTORY) -> int:
-    """How many of the most recent frames a policy, or a method of one, is handed."""
+def history_of(act: object, args: Any = None) -> int:
+    """How many of the most recent frames a policy, or a method of one, is handed.
+
+    If it does not say: --history, in a script that has it together with --decode-first. Elsewhere it is the user's own.
+    """
     history = getattr(getattr(act, "__self__", act), "history", None)
-    return history if type(history) is int else default
+    if type(history) is int:
+        return history
+    return getattr(args, "history", HISTORY) if hasattr(args, "decode_first") else HISTORY
 
 
 def rollout(
@@ -283,8 +288,7 @@ def rollout(
     Meta-World the success rate, and `normalised`. No simulator goes on from recorded videos: there it is `open_loop`.
     video: the file in which to save the first episodes.
     """
-    # A function around the policy of --decode-first cannot be asked. In other scripts, --history is the user's own.
-    history = history_of(act, args.history if getattr(args, "decode_first", False) else HISTORY)
+    history = history_of(act, args)
     if test_set.render == "video":
         return open_loop(act, test_set, device, history)
     from common.intervals import mean_interval, rate_interval  # only here: SciPy and PyAV are slow to import

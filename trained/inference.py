@@ -99,7 +99,7 @@ class TrainedRun:
         try:
             return history_of(self._policy_and_decoder)
         except UserError:
-            return self.args.history if hasattr(self.script, "HistoryPolicy") else len(STACK)
+            return history_of(None, self.args)
 
     @cached_property
     def needs_masks(self) -> bool:

@@ -123,10 +123,12 @@ def load_actor(folder: Path, script: Any, args: Any, count: int, device: torch.d
         load_weights(policy, folder / f"policy-{count}.pt")
         policy.to(device, memory_format=torch.channels_last)
         act: Any = torch.no_grad()(lambda stacks: policy.act(stacks).clamp(-1, 1))
-        act.history = history_of(policy, args.history)
-        return act
-    policy, decoder = load_policy_and_decoder(folder, script, args, count, device)
-    return torch.no_grad()(lambda stacks: decoder(script.predict_latents(policy, stacks)).clamp(-1, 1))
+        act.history = history_of(policy, args)
+    else:
+        policy, decoder = load_policy_and_decoder(folder, script, args, count, device)
+        act = torch.no_grad()(lambda stacks: decoder(script.predict_latents(policy, stacks)).clamp(-1, 1))
+        act.history = history_of(act, args)  # as in the script's own rollouts
+    return act
 
 
 def load_run(folder: Path, device: str = "auto") -> tuple[Any, Any, nn.Module, int]:

@@ -117,9 +117,9 @@ def test_no_later_frame_is_left_in_long_windows():
 
 
 def test_a_probe_with_too_few_samples_says_so():
-    z = torch.randn(100, 16)
-    few, enough = (evaluation.nmse(z[:count], z[:count, :2], z, z[:, :2], 1.0) for count in (20, 80))
-    assert "the probe has 20 samples, and 16 dimensions need 80" in format_metrics(few)
+    z = torch.randn(200, 16)
+    few, enough = (evaluation.nmse(z[:count], z[:count, :2], z, z[:, :2], 1.0) for count in (20, 176))
+    assert "the probe has 20 samples, and 16 dimensions need 176" in format_metrics(few)
     assert "warning" not in enough
 
 

@@ -87,13 +87,12 @@ def test_their_commands_change_nothing(data):
     assert all(path.read_bytes() == before[path] for path in [data / "grown/meta.json", *data.glob("grown/*/*.h5")])
 
 
-def test_flags_read_copies_and_logs_as_they_were(data):
+@pytest.mark.parametrize("flags", ["", "--time-column none --copies keep"])
+def test_copies_and_logs_are_read_as_they_were(data, flags):
     before = {path: path.read_bytes() for path in [data / "former/meta.json", *data.glob("former/*/*.h5")]}
     (data / "former/train/00000.h5").unlink()
     words = "videos copied --actions lagging --size 16".split()
-    with pytest.raises(SystemExit, match="--time-column none matches rows to frames by position"):
-        run(data, *words, name="former")
-    run(data, *words, "--time-column", "none", "--copies", "keep", name="former")
+    run(data, *words, *flags.split(), name="former")
     assert {path: path.read_bytes() for path in before} == before
 
 

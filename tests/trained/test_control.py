@@ -125,6 +125,7 @@ def test_a_baselines_controller(data_dir, frames, tmp_path):
     np.testing.assert_allclose(actions_of(Controller(folder), frames[:3])[-1], expected[0].detach(), atol=1e-5)
 
 
+@pytest.mark.filterwarnings("ignore:.*imported with --channels bgr")
 def test_frames_are_rgb_whatever_the_recordings_were(folder, frames):
     expected = actions_of(Controller(folder), frames)
     write_json(folder / "args.json", read_json(folder / "args.json") | {"data.channels": "bgr"})
