@@ -45,6 +45,11 @@ def late_imports(script: Path, place: str) -> set[str]:
     return {name for function in functions for name in imported_names(function, place)}
 
 
+def holds_libraries(folder: Path) -> bool:
+    """Whether packages were installed there, also by `pip install --target`."""
+    return bool({"site-packages", "dist-packages"} & {*folder.parts}) or any(folder.glob("*.dist-info"))
+
+
 def roots_of(top: str) -> list[Path]:
     """The folders from which this process imports a top-level name; none for libraries and our helpers."""
     if top in HELPERS or top in sys.stdlib_module_names:
@@ -55,7 +60,7 @@ def roots_of(top: str) -> list[Path]:
         return []
     places = (spec.submodule_search_locations or [spec.origin or ""]) if spec else []
     roots = [Path(place).parent for place in places if place]
-    return [root for root in roots if top == PACKAGE or {"site-packages", "dist-packages"}.isdisjoint(root.parts)]
+    return [root for root in roots if top == PACKAGE or not holds_libraries(root)]
 
 
 def files_of(name: str, folder: Path | None) -> Iterator[tuple[str, Path]]:

@@ -21,12 +21,14 @@ def refuse_key_events(table: Table, columns: list[int]) -> None:
     keys = [column for column in columns if KEY.search(names[column]) or table.holds_words(column)]
     cells = pd.DataFrame({column: list(table.column(column)) for column in columns if keys})
     releases = {column: cells[column].str.fullmatch(RELEASE) for column in cells}
-    events = [column for column in cells if (releases[column] | cells[column].str.fullmatch(PRESS)).all()]
+    presses = {column: cells[column].str.fullmatch(PRESS) for column in cells}
+    switches = [column for column in cells if (releases[column] | presses[column]).all()]
+    events = [column for column in cells if column in switches or table.holds_words(column)]  # also with move or scroll
     for key, event in itertools.product(keys, events):
         is_release = releases[event]
         # A log of states has rows in which a key stays up. In one of events, each release follows a press.
-        was_down = (~is_release).groupby(cells[key]).shift(fill_value=False)
-        if key not in events and cells[key][is_release].nunique() > 1 and was_down[is_release].mean() > 0.8:
+        was_down = presses[event].groupby(cells[key]).shift(fill_value=False)
+        if key not in switches and cells[key][is_release].nunique() > 1 and was_down[is_release].mean() > 0.8:
             raise UserError(
                 f"{table.path}: columns {names[key]} and {names[event]} log presses and releases, so a row does not "
                 "tell which keys are held. Write a column for each key, with 1 while it is held and else 0; "

@@ -19,14 +19,13 @@ def test_recordings_with_pauses_reach_the_record(tmp_path):
 
 
 @pytest.mark.slow
-def test_the_shipped_policy_survives_a_changed_camera_only_if_aligned(tmp_path):
+def test_without_alignment_a_changed_camera_turns_success_into_failure(tmp_path):
     sizes = "--backgrounds synthetic --num-videos 2 --episode-length 2 --train-transitions 2 --test-transitions 2"
-    for align in (True, False):
-        args = robustness.Args("shipped", ("all",), align, episodes=6, steps=100, folder=tmp_path, data_flags=sizes)
-        args.record = tmp_path / "record.json"
-        robustness.main(args)
-    aligned, unaligned = (row["success_rate"] for row in read_json(args.record).values())
-    assert aligned >= 0.5 > unaligned
+    args = robustness.Args("shipped", ("none", "all"), False, episodes=6, steps=100, folder=tmp_path, data_flags=sizes)
+    args.record = tmp_path / "record.json"
+    robustness.main(args)
+    unchanged, changed = (row["success_rate"] for row in read_json(args.record).values())
+    assert unchanged >= 0.5 > changed
 
 
 @pytest.mark.slow

@@ -80,6 +80,8 @@ def test_packages_and_relative_imports_count_but_libraries_do_not(tmp_path, monk
         (tmp_path / name).write_text(text)
     monkeypatch.syspath_prepend(tmp_path)
     assert modules_of(tmp_path / "mine.py").keys() == used.keys()
+    (tmp_path / "nets-1.0.dist-info").mkdir()
+    assert not modules_of(tmp_path / "mine.py")
 
 
 def test_variant_with_slash(case):

@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
-from research import python
+from research import edit, python
 
 import label_actions
 from common.cli import UserError
@@ -29,6 +29,13 @@ def test_presses_and_releases(case, words):
     for path in Path("game-actions").iterdir():
         path.write_text(path.read_text().replace("press", words[0]).replace("release", words[1]))
     with pytest.raises(UserError, match=r"take0\.csv: columns key and action log presses .* a column for each key"):
+        python(GAME)
+
+
+def test_presses_among_other_events(case):
+    case("presses_and_releases")
+    edit("game-actions/take0.csv", "1.0000,", "0.5,wheel,scroll\n1.0000,")
+    with pytest.raises(UserError, match=r"take0\.csv: columns key and action log presses"):
         python(GAME)
 
 
