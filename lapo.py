@@ -174,8 +174,8 @@ QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = {"warp": True, "frame_codes": True, "predict_later": True, "max_offset": 4, "lam_size": 64}
 LAPTOP_LAM |= {"idm_scale": 1, "fdm_scale": 1, "batch_size": 32, "lam_lr": 3e-3}
 LAPTOP_SUITES = {  # a linear probe reads more from a wide z, but needs more labels than most recordings have
-    "dcs": {"latent_dim": 1024, "probe_size": 2400, "lam_updates": 2400, "batch_size": 64},
-    "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_updates": 1500},
+    "dcs": {"latent_dim": 1024, "probe_size": 2400, "lam_updates": 1800, "batch_size": 64},
+    "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_updates": 2000},
 }
 
 
@@ -344,7 +344,7 @@ class WarpModel(nn.Sequential):
 
     def flow(self, z: Tensor, size: int) -> Tensor:
         """How far right and down each pixel of the predicted frame has moved, (B, 2, size, size); a frame is 2 wide."""
-        coarse = 0.05 * super().forward(z).float()  # a warp learns only from near the identity
+        coarse = 0.015 * super().forward(z).float()  # a warp learns only from near the identity
         return F.interpolate(coarse, size, mode="bilinear")
 
     def forward(self, frame: Tensor, z: Tensor) -> Tensor:

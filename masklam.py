@@ -110,6 +110,8 @@ class Args:
     """count only the agent's pixels of the next frame; --no-loss-mask counts all of them"""
     mask_channel: bool = True
     """give IDM and FDM the mask as a fourth channel of every frame"""
+    idm_mask: bool = field(default=False, kw_only=True)
+    """with --mask-channel, multiply the IDM's input by it: a shallow encoder is slow to learn that product"""
     input_mask: bool = False
     """gray out all but the agent in inputs and target; implies --no-loss-mask --no-mask-channel"""
     max_offset: int = 10
@@ -195,9 +197,10 @@ QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minut
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = {"warp": True, "frame_codes": True, "predict_later": True, "max_offset": 4, "lam_size": 64}
 LAPTOP_LAM |= {"idm_scale": 1, "fdm_scale": 1, "batch_size": 32, "lam_lr": 3e-3}
+LAPTOP_LAM |= {"idm_mask": True}
 LAPTOP_SUITES = {  # a linear probe reads more from a wide z, but needs more labels than most recordings have
-    "dcs": {"latent_dim": 1024, "probe_size": 2400, "lam_updates": 2400, "batch_size": 64},
-    "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_updates": 1500},
+    "dcs": {"latent_dim": 1024, "probe_size": 2400, "lam_updates": 1800, "batch_size": 64},
+    "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_updates": 2000},
 }
 
 
@@ -368,7 +371,7 @@ class WarpModel(nn.Sequential):
 
     def flow(self, z: Tensor, size: int) -> Tensor:
         """How far right and down each pixel of the predicted frame has moved, (B, 2, size, size); a frame is 2 wide."""
-        coarse = 0.05 * super().forward(z).float()  # a warp learns only from near the identity
+        coarse = 0.015 * super().forward(z).float()  # a warp learns only from near the identity
         return F.interpolate(coarse, size, mode="bilinear")
 
     def forward(self, frame: Tensor, z: Tensor) -> Tensor:
@@ -419,6 +422,8 @@ class LatentActionModel(nn.Module):
     def infer(self, window: Tensor) -> Tensor:
         """The latent action (B, d_z) between the current stack and the one that ends k frames later."""
         seen = window[:, :, : self.channels]
+        if self.args.idm_mask and self.args.mask_channel:
+            seen = seen * window[:, :, 3:]
         if not self.args.frame_codes:
             seen = torch.cat([seen[:, CURRENT], seen[:, LATER]], dim=1).flatten(1, 2)
         z = self.idm(seen)

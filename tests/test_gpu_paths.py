@@ -31,7 +31,7 @@ SCRIPTS = {
     "baselines.idm": (2, ""),
 }
 LAPTOP = {
-    "masklam": (3, f"{tiny_runs.DECODE_FIRST} {tiny_runs.MOTION} --cpu-bfloat16"),
+    "masklam": (3, f"{tiny_runs.DECODE_FIRST} {tiny_runs.MOTION} --idm-mask --cpu-bfloat16"),
     "lapo": (3, f"--encoder patch {tiny_runs.MOTION} --no-warp"),
     "baselines.idm": (2, f"{tiny_runs.CLIPS} --input-mask"),
 }
