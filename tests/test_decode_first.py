@@ -123,7 +123,7 @@ def test_only_the_labelled_actions_count(script, flags, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("networks", ["", tiny_runs.MOTION])
+@pytest.mark.parametrize("networks", ["", f"{tiny_runs.MOTION} --idm-mask"])
 def test_a_killed_run_ends_with_the_same_bits(networks, data_dir, tmp_path):
     schedule = "--lam-updates 4 --decoder-updates 4 --policy-updates 4"
     flags = f"--env planted --data-dir {data_dir} {DECODE_FIRST} {networks} {schedule} --cpu-bfloat16"
