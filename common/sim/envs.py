@@ -155,6 +155,7 @@ class DistractingEnv(gymnasium.Env):
                 fast=self.fast,
                 simplify=simplify,
                 antialias=self.antialias,
+                keep_backdrop=self.draft and self.task.suite == "dmw",
             )
         info: dict[str, Any] = {}
         if self._distracting:

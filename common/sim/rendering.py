@@ -37,6 +37,7 @@ def import_simulator(name: str) -> ModuleType:
 
 
 mujoco = import_simulator("mujoco")
+STATIC = mujoco.mjtCatBit.mjCAT_STATIC.value  # of geoms that are welded to the world
 
 
 def start_opengl(backend: str, size: int) -> Any:
@@ -82,12 +83,15 @@ class Offscreen:
         fast: bool,
         simplify: np.ndarray | None = None,
         antialias: bool = False,
+        keep_backdrop: bool = False,
     ) -> None:
         """`data`: of the physics; `size`: height and width in pixels; `fast`: see `common.sim.envs.make_env`.
 
         `simplify`: bool (bodies,), those whose meshes are drawn with fewer triangles.
         `antialias`: draw colors at twice the size, and average. In software, multisampling smooths no edge.
+        `keep_backdrop`: draw what stands still only once. Needs `fast`, and a fixed camera, light and sky.
         """
+        self._backdrops: dict[str, tuple[bytes, np.ndarray, np.ndarray]] | None = {} if keep_backdrop else None
         self._simplify = simplify
         self.models, self._data, self._fast = models, data, fast
         self._size = size
@@ -137,14 +141,44 @@ class Offscreen:
 
     def draw(self, name: str) -> np.ndarray:
         """A model in the present state: uint8 (H, W, 3) with the lowest row first, overwritten by the next call."""
-        scene, context, pixels = self.scenes[name], self.contexts[name], self._pixels[name]
-        rect = mujoco.MjrRect(0, 0, len(pixels), len(pixels))
+        scene, pixels = self.scenes[name], self._pixels[name]
         category = mujoco.mjtCatBit.mjCAT_ALL.value
         mujoco.mjv_updateScene(self.models[name], self._data, self._visual_option, None, self._view, category, scene)
-        mujoco.mjr_setBuffer(mujoco.mjtFramebuffer.mjFB_OFFSCREEN, context)
-        mujoco.mjr_render(rect, scene, context)
-        mujoco.mjr_readPixels(pixels, None, rect, context)
+        geoms = scene.geoms[: scene.ngeom] if self._backdrops is not None else ()
+        still = [geom for geom in geoms if geom.category == STATIC and geom.rgba[3] == 1]
+        moving = [geom for geom in geoms if geom.category != STATIC and geom.rgba[3] == 1]
+        if self._backdrops is None or len(still) + len(moving) < len(geoms):  # glass needs what lies behind it
+            self._render(name)
+        else:
+            poses = b"".join(geom.pos.tobytes() + geom.mat.tobytes() for geom in still)
+            if name not in self._backdrops or self._backdrops[name][0] != poses:
+                depth = self._render_without(name, moving, has_sky=True)
+                self._backdrops[name] = poses, pixels.copy(), depth
+            _, backdrop, backdrop_depth = self._backdrops[name]
+            is_behind = self._render_without(name, still, has_sky=False) <= backdrop_depth
+            np.copyto(pixels, backdrop, where=is_behind[..., None])
         return pixels if len(pixels) == self._size else np.asarray(Image.fromarray(pixels).reduce(2))
+
+    def _render(self, name: str, depth: np.ndarray | None = None) -> None:
+        context, pixels = self.contexts[name], self._pixels[name]
+        rect = mujoco.MjrRect(0, 0, len(pixels), len(pixels))
+        mujoco.mjr_setBuffer(mujoco.mjtFramebuffer.mjFB_OFFSCREEN, context)
+        mujoco.mjr_render(rect, self.scenes[name], context)
+        mujoco.mjr_readPixels(pixels, depth, rect, context)
+
+    def _render_without(self, name: str, hidden: list[Any], has_sky: bool) -> np.ndarray:
+        """Renders the scene's other geoms. Returns their depth (H, W), which is 0 far away."""
+        scene, depth = self.scenes[name], np.empty(self._pixels[name].shape[:2], np.float32)
+        self.contexts[name].readDepthMap = mujoco.mjtDepthMap.mjDEPTH_ZEROFAR
+        types = [geom.type for geom in hidden]
+        for geom in hidden:
+            geom.type = mujoco.mjtGeom.mjGEOM_NONE
+        scene.flags[mujoco.mjtRndFlag.mjRND_SKYBOX] = has_sky
+        self._render(name, depth)
+        scene.flags[mujoco.mjtRndFlag.mjRND_SKYBOX] = True
+        for geom, kind in zip(hidden, types):
+            geom.type = kind
+        return depth
 
     def draw_segments(self) -> tuple[np.ndarray, list[tuple[int, int]]]:
         """The segment of each pixel, int (H, W) with the lowest row first; and of each segment the object's (mjtObj,

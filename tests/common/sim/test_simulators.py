@@ -463,6 +463,15 @@ def test_draft_quality_changes_only_a_few_pixels_of_meshes(name):
         assert changed.any() == (name == "door-open")  # the cheetah has no meshes
 
 
+@pytest.mark.parametrize(("name", "kept"), [("door-open", 2), ("window-open", 0)])  # a window has glass
+def test_a_kept_backdrop_changes_no_pixel_even_where_a_reset_moves_it(name, kept):
+    with contextlib.closing(fast_env(name, quality="draft", image_size=64)) as env:
+        layered = rollout(env, seed=1) + rollout(env, seed=2)
+        assert len(env._offscreen._backdrops) == kept
+        env._offscreen._backdrops = None
+        assert_same(layered, rollout(env, seed=1) + rollout(env, seed=2), *layered[0])
+
+
 @pytest.mark.parametrize("name", ["cheetah-run", "push"])
 def test_smooth_quality_averages_a_frame_of_twice_the_size(name):
     def first(quality, size):
