@@ -7,6 +7,7 @@ A convolutional network sees the masked frame at t, and how the frames around it
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from types import SimpleNamespace
@@ -55,17 +56,24 @@ def inputs(dataset: Dataset, t: np.ndarray) -> Tensor:
     return torch.cat([now, DIFFERENCE_GAIN * (agent[:, 1:] - now)], dim=1).flatten(1, 2)
 
 
-def fit(args: Args, train_set: Dataset, labelled: np.ndarray) -> nn.Module:
+def strided_idm(dataset: Dataset) -> nn.Module:
+    # Only the encoder's layers: its overlay augmentation imitates backgrounds, which the masks remove.
+    layers = StridedEncoder(3 * len(OFFSETS), 1, min(dataset.image_size, MAX_SIZE), HIDDEN_DIM)
+    return nn.Sequential(*layers, ActionDecoder(HIDDEN_DIM, dataset.meta["action_dim"]))
+
+
+def fit(
+    args: Args, train_set: Dataset, labelled: np.ndarray, new_network: Callable[[Dataset], nn.Module] = strided_idm
+) -> nn.Module:
     torch.manual_seed(args.seed)
     rng = np.random.default_rng(args.seed)
-    # Only the encoder's layers: its overlay augmentation imitates backgrounds, which the masks remove.
-    layers = StridedEncoder(3 * len(OFFSETS), 1, min(train_set.image_size, MAX_SIZE), HIDDEN_DIM)
-    network = nn.Sequential(*layers, ActionDecoder(HIDDEN_DIM, train_set.meta["action_dim"])).apply(orthogonal_init)
+    network = new_network(train_set).apply(orthogonal_init)
+    read = getattr(network, "inputs", inputs)
     optimizer = torch.optim.AdamW(network.parameters(), LEARNING_RATE, fused=True)
     schedule = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, args.updates)
     for _ in range(args.updates):
         t = np.sort(rng.choice(labelled, BATCH_SIZE))
-        loss = F.mse_loss(network(random_shift(inputs(train_set, t))), torch.from_numpy(train_set.rows["action"][t]))
+        loss = F.mse_loss(network(random_shift(read(train_set, t))), torch.from_numpy(train_set.rows["action"][t]))
         optimizer.zero_grad()
         loss.backward()
         optimizer.step()
@@ -77,22 +85,25 @@ def fit(args: Args, train_set: Dataset, labelled: np.ndarray) -> nn.Module:
 def predict(network: nn.Module, dataset: Dataset) -> np.ndarray:
     """The actions (N, A) of all transitions."""
     batches = np.split(dataset.transitions, range(BATCH_SIZE, len(dataset.transitions), BATCH_SIZE))
-    return np.concatenate([network(inputs(dataset, t)).clamp(-1, 1).numpy() for t in batches])
+    read = getattr(network, "inputs", inputs)
+    return np.concatenate([network(read(dataset, t)).clamp(-1, 1).numpy() for t in batches])
 
 
-def main(args: Args) -> None:
+def main(args: Args, new_network: Callable[[Dataset], nn.Module] = strided_idm) -> None:
+    """new_network: makes the untrained IDM, which may have `inputs` of its own."""
     choice = SimpleNamespace(**asdict(args), num_labels=None, distractors=True, quick=False)
     train_set, test_set = (open_split(choice, split, ["frames", "masks"]) for split in ("train", "test"))
     labelled = labels.choose_labelled(choice, train_set)
     settings = {name: asdict(args)[name] for name in ("num_episodes", "seed", "mask_source", "updates")}
     settings |= {name: value for name, value in train_set.meta.items() if name.endswith(" masks")}
+    settings |= {} if new_network is strided_idm else {"network": new_network.__name__}
     labels.claim(train_set, args.name, settings)
     path = labels.settings_path(train_set, args.name).with_suffix(".quality.json")
     if all(file.exists() for file in [path, *labels.files(train_set, args.name), *labels.files(test_set, args.name)]):
         print(f"{path} is finished")
         return
 
-    network = fit(args, train_set, labelled)
+    network = fit(args, train_set, labelled, new_network)
     true = train_set.rows["action"][labelled]
     switches = labels.switches(train_set, true)
     labels.write(train_set, args.name, labels.snap(predict(network, train_set), switches), labelled)

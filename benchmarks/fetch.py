@@ -27,7 +27,7 @@ import keypoint_policy
 import label_actions
 import make_masks
 import masklam
-from benchmarks import fetch_sim
+from benchmarks import fetch_sim, laptop_idm
 from benchmarks.changes import CAMERAS, KINDS, Change, enlarged
 from benchmarks.fetch_sim import COLUMNS, EXPERTS, Actor, Episode, RandomPlay, Simulator
 from benchmarks.records import origin
@@ -47,7 +47,8 @@ BOXES = {"push": "42 0 82 77", "pick-and-place": "44 0 84 82"}  # the robot in t
 VIEWS = ("front", "side")
 TILED_BOXES = {"push": "42 0 82 39 --box 47 64 75 102", "pick-and-place": "44 0 84 41 --box 51 64 128 104"}
 LATENTS = "--laptop --stages lam --probe-size 10 --batch-size 16 --lam-updates 1500"
-Labels = Literal["learned", "pose", "MaskLAM", "play", "play+ten", "alone", "true"]
+LAPTOP_LATENTS = "--laptop --stages lam"
+Labels = Literal["learned", "pose", "MaskLAM", "MaskLAM-laptop", "IDM-laptop", "play", "play+ten", "alone", "true"]
 
 
 @dataclass
@@ -55,7 +56,9 @@ class Args:
     task: Literal["push", "pick-and-place"] = "push"
     labels: tuple[Labels, ...] = ("learned", "alone", "true")
     """what the policies clone. learned, pose, MaskLAM: actions inferred from ten labelled episodes by that code or z;
-    play: by the learned code from a minute of random play; alone: only the ten episodes; true: all true actions"""
+    MaskLAM-laptop: by the z of the whole --laptop schedule, trained once for all seeds; IDM-laptop: by a supervised IDM
+    with its encoder and masks; play: by the learned code from a minute of random play; alone: only the ten episodes;
+    true: all true actions"""
     seeds: tuple[int, ...] = (1, 2, 3)
     """of the weights, the choice of labelled episodes and the rollouts"""
     cameras: tuple[str, ...] = ("none",)
@@ -135,14 +138,24 @@ def shared_flags(args: Args, seed: int) -> list[str]:
     return ["--env", args.name, "--mask-source", "sam", "--seed", str(seed), "--data-dir", str(args.folder / "data")]
 
 
+def train_latents(args: Args, flags: str, variant: str, seed: int) -> Path:
+    """The folder of a MaskLAM run that has finished stage 1."""
+    words = [*shared_flags(args, seed), *flags.split(), "--variant", variant, "--runs-dir", str(args.folder / "runs")]
+    masklam.main(tyro.cli(masklam.Args, args=words, default=masklam.defaults(args.name, False, laptop=True)))
+    return args.folder / "runs/masklam" / args.name / variant / f"seed{seed}"
+
+
 def infer_actions(args: Args, source: str, seed: int) -> str:
     """Stores the actions from one source beside the dataset, and returns their name."""
     name = f"{source.replace('+', '-')}-seed{seed}"
     flags = ["--name", name, "--num-episodes", "0" if source == "play" else str(LABELLED)]
+    if source == "IDM-laptop":
+        laptop_idm.main([*shared_flags(args, seed), *flags])
+        return name
     if source == "MaskLAM":
-        words = [*shared_flags(args, seed), *LATENTS.split(), "--variant", "z", "--runs-dir", str(args.folder / "runs")]
-        masklam.main(tyro.cli(masklam.Args, args=words, default=masklam.defaults(args.name, False, laptop=True)))
-        flags += ["--latents", str(args.folder / "runs/masklam" / args.name / f"z/seed{seed}")]
+        flags += ["--latents", str(train_latents(args, LATENTS, "z", seed))]
+    elif source == "MaskLAM-laptop":
+        flags += ["--latents", str(train_latents(args, LAPTOP_LATENTS, "laptop", 1))]
     else:
         flags += ["--code", "pose" if source == "pose" else "learned"]
     if source.startswith("play"):

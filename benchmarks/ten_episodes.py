@@ -38,6 +38,8 @@ DATA = (
     "make_dataset.py --quick --seed 2 --image-size 128 --renders distractor --quality draft --episode-length 200 "
     "--train-transitions 16000 --test-transitions 1000 --shard-transitions 2000"
 )
+# The same train split with a larger test split, from benchmarks.nmse. It serves where --data-dir holds it.
+NMSE_DATA = "make_dataset.py --laptop --seed 2 --num-videos 0 --train-transitions 16000"
 PLAY_TASK = "reach"
 PLAY = "--expert play --train-transitions 4800"  # a minute, at 80 steps a second
 SEGMENTER = ROOT / "pretrained" / "metaworld-segmenter.pt"
@@ -60,7 +62,8 @@ IDM = (
     "-m baselines.idm --quick --encoder strided --swap-backgrounds --mask-source sam --idm-updates 1500 --idm-lr 2e-3 "
     "--probe-size 100 --policy-updates 1 --eval-episodes 1 --eval-steps 1"  # only its labels are used
 )
-LABELS = [*LATENTS, "pose", "learned", "play", "IDM", "IDM-masked", "alone", "true"]
+MASKED_IDMS = {"IDM-masked": "-m baselines.masked_idm", "IDM-laptop": "-m benchmarks.laptop_idm"}
+LABELS = [*LATENTS, "pose", "learned", "play", "IDM", *MASKED_IDMS, "alone", "true"]
 
 
 @dataclass
@@ -70,8 +73,9 @@ class Args:
     labels: tuple[str, ...] = ("learned",)
     """what the policies clone. learned, pose: actions inferred from that code; LAPO, MaskLAM, MaskLAM-flags,
     MaskLAM-patch, MaskLAM-laptop: from their z; IDM: by a supervised inverse dynamics model; IDM-masked: by one that
-    gets masks and several offsets, as the codes do; play: from the learned code with the labels of random play, and
-    none of the task's; alone: only the labelled episodes; true: all true actions"""
+    gets masks and several offsets, as the codes do; IDM-laptop: by one with MaskLAM-laptop's encoder and masks; play:
+    from the learned code with the labels of random play, and none of the task's; alone: only the labelled episodes;
+    true: all true actions"""
     episodes: tuple[int, ...] = (10,)
     """numbers of labelled episodes"""
     seeds: tuple[int, ...] = (1, 2, 3)
@@ -127,10 +131,10 @@ def train(args: Args, task: str, variant: str, seed: int, command: str) -> Path:
 def render(args: Args, task: str, flags: str = "") -> None:
     """Makes a task's dataset, on all cores."""
     meta = args.data_dir / task / "meta.json"
-    seed = ["--seed", read_json(meta).get("seed", 0)] if meta.exists() else []  # an earlier release took another
-    execute(
-        args, task, "data", f"{DATA} {flags}", "--backgrounds", args.backgrounds, "--davis-dir", args.davis_dir, *seed
-    )
+    begun = read_json(meta) if meta.exists() else {}
+    seed = ["--seed", begun.get("seed", 0)] if begun else []  # an earlier release took another
+    command = NMSE_DATA if begun.get("laptop") else f"{DATA} {flags}"
+    execute(args, task, "data", command, "--backgrounds", args.backgrounds, "--davis-dir", args.davis_dir, *seed)
 
 
 def prepare(args: Args, task: str) -> dict[str, Path]:
@@ -158,7 +162,7 @@ def infer_actions(args: Args, task: str, source: str, episodes: int, seed: int, 
         flags += ["--latents", latents[source]] if source in latents else []
         flags += ["--code", source] if source in ("pose", "learned") else []
         flags += ["--labels-from", args.data_dir / "play" / PLAY_TASK] if source == "play" else []
-        script = "-m baselines.masked_idm" if source == "IDM-masked" else "label_actions.py"
+        script = MASKED_IDMS.get(source, "label_actions.py")
         execute(args, task, f"labels-{name}", f"{script} --mask-source sam", *flags)
     return name
 

@@ -1,0 +1,48 @@
+"""baselines.masked_idm with the IDM and inputs of `masklam.py --laptop`: it learns from labels instead of video.
+
+    python -m benchmarks.laptop_idm --env push --mask-source sam --num-episodes 10 --name idm
+
+It sees as many frames as MaskLAM's IDM, but further apart, since the decoder of z reads several offsets too.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+import tyro
+from torch import Tensor, nn
+
+import masklam
+from baselines import masked_idm
+from common.cli import start_script
+from common.data import Dataset
+
+OFFSETS = (-4, -2, 0, 2, 4, 8)  # two stacks of three frames, of which the first ends at t
+DEFAULTS = masked_idm.Args(name="laptop-idm", updates=600)
+
+
+class LaptopIDM(nn.Module):
+    """MaskLAM's IDM and action decoder, to be trained end to end."""
+
+    def __init__(self, dataset: Dataset) -> None:
+        super().__init__()
+        self.args = masklam.defaults(dataset.env, quick=False, laptop=True)
+        self.model = masklam.LatentActionModel(self.args, dataset.image_size, dataset.meta["action_dim"])
+        self.decoder = masklam.ActionDecoder(self.args.latent_dim, dataset.meta["action_dim"])
+
+    def inputs(self, dataset: Dataset, t: np.ndarray) -> Tensor:
+        """Frames with masks at OFFSETS from the transitions t: (B, 4 offsets, size, size)."""
+        frames, rows = np.unique(dataset.around(t, OFFSETS).ravel(), return_inverse=True)
+        seen = masklam.model_inputs({name: dataset.read(name, frames[:, None]) for name in masklam.FIELDS}, self.args)
+        return seen[rows, 0].unflatten(0, (len(t), -1)).flatten(1, 2)
+
+    def forward(self, x: Tensor) -> Tensor:
+        return self.decoder(self.model.infer(x.unflatten(1, (len(OFFSETS), -1))))
+
+
+def main(words: list[str] | None = None) -> None:
+    masked_idm.main(tyro.cli(masked_idm.Args, args=words, default=DEFAULTS, description=__doc__), LaptopIDM)
+
+
+if __name__ == "__main__":
+    start_script()
+    main()
