@@ -70,8 +70,6 @@ endif
 # From nothing to a cheetah that runs, and its video.
 cheetah: $(INSTALLED)
 	@$(BIN)/python -c 'from segmentation.weights import download; download("without SAM, run: make quickstart MASKS=gt")'
-	$(BIN)/python make_dataset.py --env cheetah-run --laptop
-	$(BIN)/python make_masks.py --env cheetah-run --distill
 	$(BIN)/python masklam.py --env cheetah-run --mask-source sam --laptop --capture-video --seed $(SEED)
 	@printf '\nOpen runs/masklam/cheetah-run/laptop_mask-source=sam/seed$(SEED)/policy-20000.mp4\n'
 
@@ -83,7 +81,7 @@ demo: $(INSTALLED)
 # LinearLAM on door-open from two, beside the baselines. FLAGS="--backgrounds synthetic" skips DAVIS.
 policy: $(INSTALLED)
 ifdef TASK
-	$(BIN)/python -m benchmarks.ten_episodes --tasks $(TASK) --labels pose alone true --seeds 1 --distill \
+	$(BIN)/python -m benchmarks.ten_episodes --tasks $(TASK) --labels learned alone true --seeds 1 --distill \
 	    --data-dir data/policy --runs-dir runs/policy $(FLAGS)
 else
 	$(BIN)/python -m benchmarks.few_labels --datasets door-open --methods LinearLAM BC IDM --episodes 2 --seeds 1 $(FLAGS)

@@ -1,10 +1,15 @@
 # --- method: about ---
 """LAOF: latent actions that must also explain the agent's optical flow (Bu et al., arXiv 2511.16407).
 
+    python laof.py --env cheetah-run --laptop
+    python laof.py --env push --quick
+    python laof.py --env cheetah-run
+
+Presets: --laptop is our recipe for two cores, and --quick tries the paper's code path in minutes. Both make a task's
+missing data. Without one, the sizes are the paper's, for a GPU.
+
 LAPO with a U-Net as world model, and a second U-Net that gets z alone and predicts the flow from o_t to o_{t+1} inside
 the agent's mask M_{t+1}. A frozen RAFT computes that flow in every update, or once with --shared-cache-dir.
-
-    python laof.py --env cheetah-run
 
 The paper's NMSE on cheetah-run: 0.55 clean, 0.32 under distractors; 11.2 hours for all stages on an A100.
 Under distractors the flow next to the agent bleeds into its mask, so z is asked for what the background does.
@@ -34,6 +39,7 @@ from common import cloning, evaluation, pictures
 from common.cli import env_and_presets
 from common.data import Batch, Batches, Dataset, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
+from common.missing_data import make_missing_data
 from common.run import Run, read_metrics, seed_update
 from common.tasks import TASKS, is_meta_world
 
@@ -636,6 +642,7 @@ def clone_actions(run: Run, args: Args, count: int, actions: np.ndarray, train_s
 def main(args: Args) -> None:
     device = get_device(args.device)
     cloning.check(args, args.decode_first, "--decode-first")
+    make_missing_data(args, __file__)
     train_set = open_split(args, "train", [*FIELDS, "masks"] if args.crop else FIELDS)
     test_set = open_split(args, "test", FIELDS)
     run = Run(args, defaults(args.env, args.quick, args.laptop), __file__, train_set)

@@ -1,10 +1,15 @@
 # --- method: about ---
 """LAOM-Labels: latent actions from predicting embeddings, with a few true actions as labels (arXiv 2502.00379).
 
+    python laom_labels.py --env cheetah-run --laptop
+    python laom_labels.py --env push --quick
+    python laom_labels.py --env cheetah-run --policy-scale 32
+
+Presets: --laptop is our recipe for two cores, and --quick tries the paper's code path in minutes. Both make a task's
+missing data. Without one, the sizes are the paper's, for a GPU.
+
 One encoder embeds augmented stacks of three frames. The action head infers z from those at t and t+k; the observation
 head predicts the one at t+1, as a moving average of the encoder embeds it; a linear head on z learns true actions.
-
-    python laom_labels.py --env cheetah-run --policy-scale 32
 
 The paper's NMSE on cheetah-run: 0.15 clean, 0.17 under distractors; 23.1 hours for all stages on an A100.
 --policy-scale 32 is the paper's latent policy; the default is the one that all methods share.
@@ -34,6 +39,7 @@ from common import cloning, evaluation, pictures
 from common.cli import env_and_presets
 from common.data import Batch, Batches, Dataset, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
+from common.missing_data import make_missing_data
 from common.run import Run, read_metrics, seed_update
 from common.tasks import TASKS, is_meta_world
 
@@ -659,6 +665,7 @@ def clone_actions(run: Run, args: Args, count: int, actions: np.ndarray, train_s
 def main(args: Args) -> None:
     device = get_device(args.device)
     cloning.check(args, args.decode_first, "--decode-first")
+    make_missing_data(args, __file__)
     train_set = open_split(args, "train", [*FIELDS, "masks"] if args.crop else FIELDS)
     test_set = open_split(args, "test", FIELDS)
     run = Run(args, defaults(args.env, args.quick, args.laptop), __file__, train_set)

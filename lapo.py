@@ -1,10 +1,15 @@
 # --- method: about ---
 """LAPO: latent action models learned by predicting the next frame (Schmidt and Jiang, arXiv 2312.10812).
 
+    python lapo.py --env cheetah-run --laptop
+    python lapo.py --env push --quick
+    python lapo.py --env cheetah-run
+
+Presets: --laptop is our recipe for two cores, and --quick tries the paper's code path in minutes. Both make a task's
+missing data. Without one, the sizes are the paper's, for a GPU.
+
 An inverse model (IDM) infers z_t from o_t and o_{t+1}; a forward model (FDM) predicts o_{t+1} from o_t and z_t.
 Every pixel counts in the loss, so under distractors z_t also encodes what the agent did not do. No quantiser.
-
-    python lapo.py --env cheetah-run
 
 The paper's NMSE on cheetah-run: 0.15 clean, 0.38 under distractors; 6.4 hours for all stages on an A100.
 """
@@ -33,6 +38,7 @@ from common import cloning, evaluation, pictures
 from common.cli import env_and_presets
 from common.data import Batch, Batches, Dataset, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
+from common.missing_data import make_missing_data
 from common.run import Run, read_metrics, seed_update
 from common.tasks import TASKS, is_meta_world
 
@@ -606,6 +612,7 @@ def clone_actions(run: Run, args: Args, count: int, actions: np.ndarray, train_s
 def main(args: Args) -> None:
     device = get_device(args.device)
     cloning.check(args, args.decode_first, "--decode-first")
+    make_missing_data(args, __file__)
     train_set = open_split(args, "train", [*FIELDS, "masks"] if args.crop else FIELDS)
     test_set = open_split(args, "test", FIELDS)
     run = Run(args, defaults(args.env, args.quick, args.laptop), __file__, train_set)

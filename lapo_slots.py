@@ -1,10 +1,15 @@
 # --- method: about ---
 """LAPO-Slots: latent actions from one object's slot instead of the picture (Klepach et al., arXiv 2502.09680).
 
+    python lapo_slots.py --env cheetah-run --laptop
+    python lapo_slots.py --env push --quick
+    python lapo_slots.py --env cheetah-run
+
+Presets: --laptop is our recipe for two cores, and --quick tries the paper's code path in minutes. Both make a task's
+missing data. Without one, the sizes are the paper's, for a GPU.
+
 First VideoSAUR (arXiv 2306.04829) is trained: slots compete for the patch features of a frozen DINOv2. The one that
 tells most about a few true actions is chosen. IDM and FDM see nothing else, at t and at t+10.
-
-    python lapo_slots.py --env cheetah-run
 
 The paper's NMSE on cheetah-run: 0.29 clean, 0.66 under distractors; 37.5 hours for all stages on an A100.
 It breaks where the agent changes its slot, which slots.png shows.
@@ -34,6 +39,7 @@ from common import cloning, evaluation, pictures
 from common.cli import env_and_presets
 from common.data import Batch, Batches, Dataset, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
+from common.missing_data import make_missing_data
 from common.run import Run, read_metrics, seed_update
 from common.tasks import TASKS, is_meta_world
 
@@ -842,6 +848,7 @@ def clone_actions(run: Run, args: Args, count: int, actions: np.ndarray, train_s
 def main(args: Args) -> None:
     device = get_device(args.device)
     cloning.check(args, args.decode_first, "--decode-first")
+    make_missing_data(args, __file__)
     train_set = open_split(args, "train", [*FIELDS, "masks"] if args.crop else FIELDS)
     test_set = open_split(args, "test", FIELDS)
     run = Run(args, defaults(args.env, args.quick, args.laptop), __file__, train_set)

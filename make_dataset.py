@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import json
 import math
 import random
 import shutil
@@ -19,7 +20,7 @@ import sys
 import time
 import zlib
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -27,8 +28,17 @@ import gymnasium
 import numpy as np
 import tyro
 
-from common.arguments import convert_paths, given_fields
-from common.cli import UserError, env_and_presets, in_processes, keep_settings, read_json, require_preset, write_arrays
+from common.arguments import PRESETS, convert_paths, given_fields
+from common.cli import (
+    UserError,
+    describe_changes,
+    env_and_presets,
+    in_processes,
+    keep_settings,
+    read_json,
+    require_preset,
+    write_arrays,
+)
 from common.installation import python_command
 from common.sim.distractors import DistractorConfig
 from common.sim.envs import make_env
@@ -97,6 +107,8 @@ class Args:
     """the data of the method scripts' --laptop, with synthetic backgrounds; action noise on the Control Suite"""
     noise_correlation: float = 0.0
     """correlation of --action-noise between consecutive steps, from 0 to below 1"""
+    check: bool = field(default=False, kw_only=True)
+    """make nothing; only refuse a folder that was begun with other settings"""
 
     def __post_init__(self) -> None:
         if self.seed < 0:
@@ -186,6 +198,34 @@ def keep_size(args: Args) -> Args:
         flags = " ".join(f"--{name.replace('_', '-')} {value}" for name, value in kept.items())
         print(f"{meta.parent} keeps its {flags}; for the preset's, take another --data-dir")
     return replace(args, **kept)
+
+
+def settings_of(args: Args) -> dict[str, Any]:
+    """The arguments on which a dataset depends, as meta.json holds them."""
+    settings = {name: value for name, value in asdict(args).items() if name not in ("data_dir", "workers", "check")}
+    return json.loads(json.dumps(settings, default=str))
+
+
+def require_same_flags(args: Args) -> None:
+    """UserError, with the command that began it, if the dataset's folder has other settings."""
+    folder = args.data_dir / args.env
+    meta, new = read_json(folder / "meta.json"), settings_of(args)
+    way_out = f"another --data-dir, or delete {folder}"
+    if "train_transitions" not in meta:
+        raise UserError(f"{folder} holds an imported or converted dataset; take {way_out}")
+    old = {name: meta.get(name, value) for name, value in settings_of(defaults(args.env, args.quick)).items()}
+    if old == new:
+        return
+    flags = [f"--{name}" for name in PRESETS if old[name]]
+    if all(old[name] == new[name] for name in PRESETS):
+        cause = "other settings: " + describe_changes(old, new)
+    else:
+        cause = f"another preset ({flags[0] if flags else 'none'})"
+    for name, value in settings_of(defaults(args.env, old["quick"], old["laptop"])).items():
+        if old[name] != value:
+            flags += [f"--{name.replace('_', '-')}", *map(str, np.atleast_1d(old[name]))]
+    resume = python_command("make_dataset.py", "--env", args.env, "--data-dir", str(args.data_dir), *flags)
+    raise UserError(f"{folder} was begun with {cause}. Resume it with `{resume}`, take {way_out}")
 
 
 def ar1_noise(seed: int, deviation: float, correlation: float, size: int) -> Iterator[np.ndarray]:
@@ -291,8 +331,12 @@ def main(args: Args) -> None:
             f"{folder} holds files of an earlier version; take another --data-dir, or convert them: "
             f"{python_command('import_data.py')} legacy {args.data_dir} --data-dir NEW"
         )
-    if not (folder / "meta.json").exists():
+    if (folder / "meta.json").exists():
+        require_same_flags(args)
+    else:
         require_preset(args, defaults(args.env, args.quick, args.laptop))
+    if args.check:
+        return
     clips = {}
     for split in SPLITS:  # what is missing (clips, the expert, OpenGL) shows here, or is downloaded once
         env, expert = make_player(args, split)
@@ -322,13 +366,12 @@ def main(args: Args) -> None:
         raise UserError(f"{sizes}; make room, take another --data-dir, or lower --train-transitions")
     print(sizes)
 
-    settings = {name: value for name, value in asdict(args).items() if name not in ("data_dir", "workers")}
-    settings |= {"action_dim": get_task(args.env).action_dim, "shards": shards, "clips": clips}
+    settings = settings_of(args) | {"action_dim": get_task(args.env).action_dim, "shards": shards, "clips": clips}
     for name in ("action_noise", "noise_correlation", "seed", "laptop"):
         if not settings[name]:  # runs and tables compare meta.json, also with datasets from before these flags
             del settings[name]
     advice = f"Repeat them to go on, take another --data-dir, or delete {folder}."
-    keep_settings(folder / "meta.json", settings, advice, asdict(defaults(args.env, args.quick)))
+    keep_settings(folder / "meta.json", settings, advice, settings_of(defaults(args.env, args.quick)))
     if jobs:
         workers = min(args.workers, cpu_count(), len(jobs))
         print(

@@ -1,10 +1,15 @@
 # --- method: about ---
 """MaskLAM: a latent action model that reconstructs only the agent's pixels.
 
+    python masklam.py --env cheetah-run --mask-source sam --laptop
+    python masklam.py --env push --mask-source sam --quick
+    python masklam.py --env cheetah-run --mask-source sam
+
+Presets: --laptop is our recipe for two cores, and --quick tries the paper's code path in minutes. Both make a task's
+missing data. Without one, the sizes are the paper's, for a GPU.
+
 LAPO with the squared error summed inside the agent's mask, the mask as a fourth channel of every frame, and an IDM that
 sees o_t and o_{t+k}, k uniform in {1..10} (k = 1 after training). What moves outside the mask leaves no gradient on z.
-
-    python masklam.py --env cheetah-run --mask-source sam
 
 The paper's NMSE on cheetah-run: 0.09 clean, 0.12 under distractors; 11.1 hours for all stages on an A100.
 --no-loss-mask --no-mask-channel --max-offset 1 is LAPO; --input-mask masks frames and targets instead of the loss.
@@ -34,6 +39,7 @@ from common import cloning, evaluation, pictures
 from common.cli import env_and_presets
 from common.data import Batch, Batches, Dataset, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
+from common.missing_data import make_missing_data
 from common.run import Run, read_metrics, seed_update
 from common.tasks import TASKS, is_meta_world
 
@@ -675,6 +681,7 @@ def clone_actions(run: Run, args: Args, count: int, actions: np.ndarray, train_s
 def main(args: Args) -> None:
     device = get_device(args.device)
     cloning.check(args, args.decode_first, "--decode-first")
+    make_missing_data(args, __file__)
     train_set = open_split(args, "train", [*FIELDS, "masks"] if args.crop else FIELDS)
     test_set = open_split(args, "test", FIELDS)
     run = Run(args, defaults(args.env, args.quick, args.laptop), __file__, train_set)

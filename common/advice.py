@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import shlex
+import sys
 from pathlib import Path
 from typing import Any
 
 import torch
 
 from common.cli import UserError, read_json
-from common.installation import python_command
+from common.installation import is_the_program, python_command
 from common.tasks import get_task, is_meta_world
 
 # Rough rates, see docs/masks.md.
@@ -44,10 +46,23 @@ def mask_kind(settings: dict[str, Any]) -> str:
     return "distilled" if settings.get("distilled") else "tracked"
 
 
-def no_dataset(folder: Path, quick: bool) -> str:
-    """The message for a folder without meta.json. UserError if it holds nothing and its name is no task."""
-    convert = f"`{python_command('import_data.py', 'legacy', str(folder.parent))} --data-dir NEW`"
-    if any(folder.glob("*/*.h5")):
+def distill_duration(frames: int, image_size: int) -> str:
+    """Of make_masks.py --distill on one core."""
+    return duration(DISTILL_SECONDS + frames * image_size**2 / STUDENT_CPU)
+
+
+def has_old_data(folder: Path) -> bool:
+    """Whether a folder without meta.json holds shards, as those of releases before 0.3.0 do."""
+    return any(folder.rglob("*.h5"))
+
+
+def no_dataset(folder: Path, quick: bool, script: Path | None = None) -> str:
+    """The message for a folder without meta.json. UserError if it holds nothing and its name is no task.
+
+    script: a method script, which would make the dataset itself with a preset.
+    """
+    if has_old_data(folder):
+        convert = f"`{python_command('import_data.py', 'legacy', str(folder.parent))} --data-dir NEW`"
         return f"{folder} has shards but no meta.json; if an earlier version made it, convert it with {convert}"
     try:
         gigabytes = dataset_gigabytes(folder.name, quick=False)
@@ -55,10 +70,15 @@ def no_dataset(folder: Path, quick: bool) -> str:
         raise UserError(
             f"{folder.absolute()} has no meta.json; if it is elsewhere, give --data-dir. {error}"
         ) from error
-    small = f"`{command('make_dataset.py', folder, '--quick', '--backgrounds', 'synthetic')}` (minutes, 0.5 GB)"
-    full = f"`{command('make_dataset.py', folder)}` (the paper's size: {gigabytes} GB, days on a few cores)"
-    ways = f"{full} or {small}" if torch.cuda.is_available() and not quick else f"{small} or {full}"
-    return f"{folder}: no dataset. Make it with {ways}; train on a small one with --quick. {convert} converts old ones"
+    if script and is_the_program(script):
+        small = shlex.join(["python", *sys.orig_argv[1:], "--laptop"])
+    else:
+        small = command("make_dataset.py", folder, "--quick" if quick else "--laptop", "--backgrounds", "synthetic")
+    ways = {"on a laptop": small, f"the paper's size, {gigabytes} GB": command("make_dataset.py", folder)}
+    if get_task(folder.name).expert_score:  # one of the paper's tasks
+        authors = python_command("import_data.py", "authors", folder.name, "--data-dir", str(folder.parent))
+        ways["the authors' data"] = authors
+    return f"{folder}: no dataset. Choose one:" + "".join(f"\n  {name}: {way}" for name, way in ways.items())
 
 
 def make_masks(folder: Path, name: str, render: str, frames: int, image_size: int, needs_box: bool) -> str:
@@ -66,7 +86,7 @@ def make_masks(folder: Path, name: str, render: str, frames: int, image_size: in
     flags = [] if name == "sam" else ["--name", name]
     flags += [] if render == "video" else ["--render", render]
     flags += ["--box", "X0", "Y0", "X1", "Y1"] if needs_box else []
-    distilling = duration(DISTILL_SECONDS + frames * image_size**2 / STUDENT_CPU)
+    distilling = distill_duration(frames, image_size)
     distill = f"`{command('make_masks.py', folder, *flags, '--distill')}` (about {distilling} on one core)"
     boxes = META_WORLD_BOXES if is_meta_world(folder.name) and render != "video" else 1
     work = frames * (1 + 2 * boxes) / 3  # four boxes take three times as long as one

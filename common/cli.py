@@ -26,6 +26,7 @@ from common.arguments import PRESETS, given_fields, switches_of, with_switches
 from common.system import end_on_interrupt, end_with_parent
 
 ABANDONED = 3600  # seconds after which a temporary file is one that a killed process left
+LONGEST_SETTING = 300  # characters of a value that a refusal shows
 NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.ENOTSUP, 524)  # how flock fails; 524 is the kernel's own ENOTSUPP
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 # Released copies of these scripts leave `start_script` to the import of this module, at its end.
@@ -115,6 +116,16 @@ def write_arrays(path: Path, arrays: dict[str, np.ndarray]) -> None:
             file.create_dataset(name, data=array)
 
 
+def describe_changes(old: dict[str, Any], new: dict[str, Any]) -> str:
+    """The settings that differ; empty if none does. Lists and tables too long to read are only named."""
+    changes = []
+    for name in old | new:
+        if (was := old.get(name)) != (now := new.get(name)):
+            is_long = any(isinstance(each, list | dict) and len(str(each)) > LONGEST_SETTING for each in (was, now))
+            changes.append(f"{name} changed" if is_long else f"{name} was {was}, is {now}")
+    return "; ".join(changes)
+
+
 def keep_settings(path: Path, settings: dict[str, Any], advice: str, defaults: dict[str, Any] | None = None) -> None:
     """Writes the settings of what is about to be made, or compares them with those that it was begun with.
 
@@ -125,8 +136,7 @@ def keep_settings(path: Path, settings: dict[str, Any], advice: str, defaults: d
         write_json(path, settings)
     # As they are read back: no tuples and paths.
     old, new = (json.loads(json.dumps((defaults or {}) | each, default=str)) for each in (read_json(path), settings))
-    if changed := [name for name in old | new if old.get(name) != new.get(name)]:
-        changes = "; ".join(f"{name} was {old.get(name)}, is {new.get(name)}" for name in changed)
+    if changes := describe_changes(old, new):
         raise UserError(f"{path.parent} was begun with other settings: {changes}. {advice}")
 
 

@@ -37,6 +37,12 @@ def python_command(script: str, *words: str) -> str:
     return shlex.join(["python", *program, *words])
 
 
+def is_the_program(script: Path) -> bool:
+    """Whether Python was started with this script, and not with a notebook or a program that calls it."""
+    started = sys.orig_argv[-len(sys.argv) :][0]  # a path, or the module after -m
+    return Path(started).name == script.name or started.rpartition(".")[2] == script.stem
+
+
 def code_version(script: Path) -> str:
     """The commit of a script's repository, or else the installed package's commit or version; empty if unknown."""
     package = installed()

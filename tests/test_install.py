@@ -74,10 +74,11 @@ def test_training_from_the_package(origin, site, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PYTHONPATH", str(site))
     shutil.copy(site / "masklam.py", "mine.py")
-    refusal = subprocess.run([sys.executable, "mine.py", "--quick"], capture_output=True, text=True).stderr
-    advice = re.search(r"`python (-m make_dataset .*?)`", refusal)
+    refusal = subprocess.run([sys.executable, "mine.py"], capture_output=True, text=True).stderr
+    advice = re.search(r"python (-m make_dataset .*)", refusal)
     assert advice, refusal
-    python(*shlex.split(f"{advice[1]} --train-transitions 20 --test-transitions 20 --episode-length 10 --workers 1"))
+    sizes = "--train-transitions 20 --test-transitions 20 --episode-length 10 --workers 1"
+    python(*shlex.split(f"{advice[1]} --quick --backgrounds synthetic {sizes}"))
     updates = "--lam-updates 2 --policy-updates 2 --decoder-updates 2"
     python(*f"-m masklam {TINY} {updates} --num-labels 10 --batch-size 4 --variant tiny --no-compile".split())
     result = read_json(Path("runs/masklam/cheetah-run/tiny/seed1/result.json"))

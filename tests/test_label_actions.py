@@ -15,7 +15,7 @@ import evaluate
 import keypoint_policy
 import label_actions
 from baselines import masked_idm
-from benchmarks import idm_labels, many_labels
+from benchmarks import idm_labels, laptop_idm, many_labels
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
 from common.masks import dilate
@@ -191,7 +191,7 @@ def test_latent_actions_of_a_run_are_decoded(args, tmp_path):
     tiny_runs.run("linear_lam", tmp_path, *flags.split())
     label_actions.main(replace(args, code=None, latents=tmp_path / "runs/linear_lam/planted/v/seed1"))
     assert quality(args)["blur"] is None
-    assert quality(args)["test_nmse"] < 0.6
+    assert quality(args)["test_nmse"] < 0.3
     with pytest.raises(UserError, match="latents_sha256 was"):
         label_actions.main(args)
 
@@ -246,6 +246,17 @@ def test_the_masked_idm_learns_from_the_same_labels_and_is_not_trained_twice(arg
     masked_idm.main(idm_args)
     with pytest.raises(UserError, match="updates"):
         masked_idm.main(replace(idm_args, updates=5))
+
+
+def test_the_idm_with_masklams_encoder_learns_from_the_same_labels_and_keeps_its_name(args, monkeypatch):
+    monkeypatch.setattr(laptop_idm, "OFFSETS", (0, 0, 0, 1, 1, 1))
+    flags = f"--env planted --name {args.name} --num-episodes {args.num_episodes} --updates 100".split()
+    laptop_idm.main([*flags, "--data-dir", str(args.data_dir)])
+    train_set, _, labelled = stored(args)
+    assert np.array_equal(labelled, label_actions.choose_labelled(args, train_set))
+    assert quality(args)["test_nmse"] < 0.3
+    with pytest.raises(UserError, match="network was LaptopIDM"):
+        masked_idm.main(masked_idm.Args("planted", args.name, args.num_episodes, updates=100, data_dir=args.data_dir))
 
 
 def test_export_overwrites_nothing(args, tmp_path):

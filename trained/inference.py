@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import inspect
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import cached_property
 from pathlib import Path
 
@@ -12,7 +13,7 @@ import torch
 from torch import Tensor
 
 from common.cli import UserError, read_json
-from common.data import Dataset, stored_name
+from common.data import Batch, Dataset, stored_name
 from common.device import choose_device
 from common.evaluation import history_of
 from extras import aligned
@@ -53,23 +54,34 @@ class TrainedRun:
     def latent_actions(self, frames: np.ndarray, masks: np.ndarray | None = None) -> np.ndarray:
         """Float32 (T - 1, d_z), a row per transition. masks: (T, H, W), nonzero on the agent; None: the segmenter's."""
         frames = self._checked(frames, min_length=2)
-        arrays = {"frames": frames}
-        if self.needs_masks:
-            masks = self.masks(frames) if masks is None else np.asarray(masks)
-            if masks.shape != frames.shape[:3] or masks.dtype.kind not in "biu":
-                expected = f"bool or integer masks of shape {frames.shape[:3]}"
-                raise UserError(f"{self.folder} takes {expected}, not {masks.dtype} {masks.shape}")
-            arrays["masks"] = np.packbits(masks.reshape(len(masks), -1), axis=1)
-
         t = np.arange(len(frames) - 1)[:, None]
         index = np.hstack([t + STACK, t + 1])
         if (offset := getattr(self.args, "offset", 1)) > 1:  # LAPO-Slots compares frames that lie further apart
             index = np.hstack([index, np.minimum(t + offset, len(frames) - 1) + STACK])
-        latents = []
-        for start in range(0, len(index), BATCH_SIZE):
-            batch = {name: self._windows(array, index[start : start + BATCH_SIZE]) for name, array in arrays.items()}
-            latents.append(self.script.encode(self.model, batch, self.args).float().cpu())
-        return torch.cat(latents).numpy()
+        batches = self._batches(frames, masks, index)
+        return torch.cat([self.script.encode(self.model, batch, self.args).float().cpu() for batch in batches]).numpy()
+
+    @torch.no_grad()
+    def next_frames(self, frames: np.ndarray, z: np.ndarray, masks: np.ndarray | None = None) -> np.ndarray:
+        """What the FDM predicts after frame t under the latent action z[t]: uint8 (len(z), S, S, 3), S by --lam-size.
+
+        z: (T, d_z) or (T - 1, d_z). masks: as for `latent_actions`. MaskLAM's predictions hold only on the agent.
+        """
+        predict = getattr(self.model, "predict", None)
+        if predict is None or len(inspect.signature(predict).parameters) != 2:
+            raise UserError(f"{self.folder}: its model has no predict(window, z), as those of MaskLAM and LAPO do")
+        frames, z = self._checked(frames), np.asarray(z)
+        if z.shape[1:] != (self.args.latent_dim,) or not max(len(frames) - 1, 1) <= len(z) <= len(frames):
+            expected = f"latent actions of shape (T or T - 1, {self.args.latent_dim}) for T = {len(frames)} frames"
+            raise UserError(f"{self.folder} takes {expected}, not {z.shape}")
+        t = np.arange(len(z))[:, None]
+        batches = self._batches(frames, masks, np.hstack([t + STACK, t]))  # the next frame's place shows no future
+        latents = torch.tensor(z, dtype=torch.float32, device=self.device).split(BATCH_SIZE)
+        predicted = [
+            predict(self.script.model_inputs(batch, self.args), rows)[:, :3].float().cpu()
+            for batch, rows in zip(batches, latents)
+        ]
+        return (255 * (torch.cat(predicted) + 0.5)).round().clamp(0, 255).byte().movedim(1, -1).contiguous().numpy()
 
     def actions(self, frames: np.ndarray) -> np.ndarray:
         """The policy's action at each frame, from the `history` frames up to it: float32 (T, A) in [-1, 1]."""
@@ -180,6 +192,18 @@ class TrainedRun:
             expected = f"uint8 frames of shape (T, {size}, {size}, 3) with T >= {min_length}"
             raise UserError(f"{self.folder} takes {expected}, not {frames.dtype} {frames.shape}")
         return frames
+
+    def _batches(self, frames: np.ndarray, masks: np.ndarray | None, index: np.ndarray) -> Iterator[Batch]:
+        """Batches of the windows `index` (N, F), with masks if the model needs them."""
+        arrays = {"frames": frames}
+        if self.needs_masks:
+            masks = self.masks(frames) if masks is None else np.asarray(masks)
+            if masks.shape != frames.shape[:3] or masks.dtype.kind not in "biu":
+                expected = f"bool or integer masks of shape {frames.shape[:3]}"
+                raise UserError(f"{self.folder} takes {expected}, not {masks.dtype} {masks.shape}")
+            arrays["masks"] = np.packbits(masks.reshape(len(masks), -1), axis=1)
+        for start in range(0, len(index), BATCH_SIZE):
+            yield {name: self._windows(array, index[start : start + BATCH_SIZE]) for name, array in arrays.items()}
 
     def _windows(self, array: np.ndarray, index: np.ndarray) -> Tensor:
         """As in training, the first frame stands in for those before the episode."""

@@ -11,7 +11,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from common.cli import UserError, atomic_path
-from common.installation import ROOT, installed
+from common.installation import ROOT, installed, is_the_program
 from common.run.own_modules import PACKAGE, modules_of, parse
 
 # An environment variable, not a flag, so that it also reaches copies of older scripts.
@@ -68,12 +68,6 @@ def same_code(path: Path, saved: Path) -> bool:
         return path.parent.name != PACKAGE or is_released(path)
     new_flags = flags_of(parse(path)).keys() - flags_of(parse(saved)).keys()
     return code_of(path, new_flags) == code_of(saved)
-
-
-def is_the_program(script: Path) -> bool:
-    """Whether Python was started with this script, and not with a notebook or a program that calls it."""
-    started = sys.orig_argv[-len(sys.argv) :][0]  # a path, or the module after -m
-    return Path(started).name == script.name or started.rpartition(".")[2] == script.stem
 
 
 def changes(script: Path, saved: Path) -> tuple[list[Path], list[Path]]:

@@ -244,7 +244,5 @@ def test_missing_data_and_masks_name_commands_and_costs(data_dir, has_gpu, monke
     proposed = [make_masks.parse_args(shlex.split(command)) for command in commands]
     assert [args.distill for args in proposed] == [not has_gpu, has_gpu]
     assert {(args.folder, args.name) for args in proposed} == {(data_dir / "planted", "new")}
-    with pytest.raises(UserError, match=r"import_data.py legacy") as error:
+    with pytest.raises(UserError, match=r"laptop: python make_dataset.py .* --laptop.*\n.*117 GB: python make_data"):
         Dataset(data_dir, "push", "train")
-    commands = re.findall(r"`python make_dataset.py (.*?)` \(.*?GB", str(error.value))
-    assert ["--quick" in command for command in commands] == [not has_gpu, has_gpu]

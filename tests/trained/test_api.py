@@ -84,6 +84,24 @@ def test_the_page():
     assert sys.modules["masklam"] is masklam
 
 
+@pytest.mark.parametrize(("script", "flags"), [("masklam", "--mask-source sam"), ("lapo", tiny_runs.MOTION)])
+def test_next_frames_are_the_forward_models_and_follow_z(script, flags):
+    train(script, f"--variant tiny --stages lam {flags}")
+    run = TrainedRun(f"runs/{script}/cheetah-run/tiny/seed1")
+    frames, z = first_episode(run)
+    frames = frames[:26]
+    batch = open_split(run.args, "test", []).batch(np.arange(25), None, run.script.FIELDS)
+    expected = run.model.predict(run.script.model_inputs(batch, run.args), torch.from_numpy(z)).detach()
+    predicted = run.next_frames(frames, z)
+    assert predicted.dtype == np.uint8
+    np.testing.assert_allclose(predicted / 255 - 0.5, expected.movedim(1, -1), atol=0.003)
+    assert not np.array_equal(run.next_frames(frames, z + 5), predicted)
+    assert run.next_frames(frames[:1], z[:1]).shape == predicted[:1].shape
+    for wrong in (z[:3], z[:, :3], z[0]):
+        with pytest.raises(UserError, match=r"latent actions of shape \(T or T - 1, 16\)"):
+            run.next_frames(frames, wrong)
+
+
 @pytest.mark.parametrize(("num_labels", "stage"), [(None, "decoder-100"), (20, "decoder-20")])
 def test_actions_are_the_trained_policys(num_labels, stage):
     run = TrainedRun(RUN, num_labels=num_labels)
@@ -103,6 +121,8 @@ def test_methods_that_need_no_masks(script, flags, folder):
     run = TrainedRun(f"runs/{script}/cheetah-run/tiny/seed1")
     frames, expected = first_episode(run)
     np.testing.assert_allclose(run.latent_actions(frames), expected, atol=1e-4)
+    with pytest.raises(UserError, match="has no predict"):
+        run.next_frames(frames, expected)
     with pytest.raises(UserError, match="--stages all"):
         run.actions(frames)
     with pytest.raises(UserError, match="gt masks do not come from a distilled segmenter"):
