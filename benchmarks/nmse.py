@@ -82,8 +82,9 @@ def measure(args: Args, task: str) -> dict[str, dict[str, Any]]:
     env, inner = (ten_episodes.PLAY_TASK, "play") if is_play else (task, "")
     folders = ten_episodes.Args(data_dir=args.data_dir / inner, runs_dir=args.runs_dir / inner, distill=task in DCS)
     data = f"{DATA} {CONTROL_SUITE if task in DCS else META_WORLD}" + " --expert play" * is_play
-    ten_episodes.execute(folders, env, "data", data, "--davis-dir", args.davis_dir)
-    if not (quality := folders.data_dir / env / "sam.quality.json").exists():
+    quality = folders.data_dir / env / "sam.quality.json"
+    ten_episodes.execute(folders, env, "data", data + " --check" * quality.exists(), "--davis-dir", args.davis_dir)
+    if not quality.exists():
         ten_episodes.prepare(folders, env)
     records: dict[str, dict[str, Any]] = {}
     for method in args.methods:
