@@ -128,12 +128,16 @@ def train(args: Args, task: str, variant: str, seed: int, command: str) -> Path:
     return folder
 
 
+def data_command(args: Args, task: str) -> str:
+    meta = args.data_dir / task / "meta.json"
+    return NMSE_DATA if meta.exists() and read_json(meta).get("laptop") else DATA
+
+
 def render(args: Args, task: str, flags: str = "") -> None:
     """Makes a task's dataset, on all cores."""
     meta = args.data_dir / task / "meta.json"
-    begun = read_json(meta) if meta.exists() else {}
-    seed = ["--seed", begun.get("seed", 0)] if begun else []  # an earlier release took another
-    command = NMSE_DATA if begun.get("laptop") else f"{DATA} {flags}"
+    seed = ["--seed", read_json(meta).get("seed", 0)] if meta.exists() else []  # an earlier release took another
+    command = f"{data_command(args, task)} {flags}"
     execute(args, task, "data", command, "--backgrounds", args.backgrounds, "--davis-dir", args.davis_dir, *seed)
 
 
@@ -187,6 +191,7 @@ def measure(args: Args, task: str, labels: str, episodes: int, seed: int, latent
         "labels": labels,
         "episodes": episodes,
         "seed": seed,
+        "data": f"python {data_command(args, task)}",
         "data_seed": read_json(args.data_dir / task / "meta.json").get("seed", 0),
         "backgrounds": args.backgrounds,
         "segmenter": "distilled on the task" if args.distill else SEGMENTER.name,

@@ -130,7 +130,8 @@ def test_bytes_follow_from_the_arguments(data_dir, tmp_path):
         (DCS, ("--camera-scale", 0.2), r"begun with other settings: camera_scale was 0\.0, is 0\.2"),
     ],
 )
-def test_what_cannot_be_made_is_refused_in_a_line(data_dir, env, words, message):
+def test_what_cannot_be_made_is_refused_in_a_line(data_dir, tmp_path, env, words, message):
+    data_dir = data_dir if " was " in message else tmp_path  # a begun dataset refuses other settings first
     before = contents(data_dir)
     with pytest.raises(UserError, match=message):
         make_dataset.main(arguments(data_dir, env, *words))
