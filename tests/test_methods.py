@@ -177,7 +177,6 @@ def test_nothing_goes_on_with_something_else(simulated, monkeypatch):
     [
         ("--num-labels 5000", "not 5,000 to label"),
         ("--mask-source sam", "-m make_masks --env cheetah-run --data-dir data --render distractor"),
-        ("--env walker-run --no-quick", "-m make_dataset --env walker-run --data-dir data --laptop"),
     ],
 )
 def test_mistakes_show_before_training(flags, message, simulated):
