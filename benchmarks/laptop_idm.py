@@ -13,11 +13,12 @@ from torch import Tensor, nn
 
 import masklam
 from baselines import masked_idm
+from baselines.masked_idm import Args
 from common.cli import start_script
 from common.data import Dataset
 
 OFFSETS = (-4, -2, 0, 2, 4, 8)  # two stacks of three frames, of which the first ends at t
-DEFAULTS = masked_idm.Args(name="laptop-idm", updates=600)
+DEFAULTS = Args(name="laptop-idm", updates=600)
 
 
 class LaptopIDM(nn.Module):
@@ -40,7 +41,7 @@ class LaptopIDM(nn.Module):
 
 
 def main(words: list[str] | None = None) -> None:
-    masked_idm.main(tyro.cli(masked_idm.Args, args=words, default=DEFAULTS, description=__doc__), LaptopIDM)
+    masked_idm.main(tyro.cli(Args, args=words, default=DEFAULTS, description=__doc__), LaptopIDM)
 
 
 if __name__ == "__main__":
