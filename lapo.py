@@ -166,6 +166,10 @@ class Args:
     """with --decode-first: transitions in one update of the policy; None: --batch-size"""
     cpu_bfloat16: bool = False
     """train in bfloat16 on a processor that has it natively (AVX-512 BF16)"""
+    clip_steps: int = 16
+    """with --decode-first: consecutive transitions that the policy trains on together, sharing their frames' codes"""
+    policy_shift: int = 0
+    """with --decode-first: largest random shift of the policy's frames in training, in pixels"""
 
 
 # --- method: defaults ---
@@ -198,6 +202,10 @@ LAPTOP |= {"batch_size": 64, "lam_updates": 3000, "lam_lr": 2e-3, "decoder_updat
 LAPTOP |= {"policy_scale": 2, "policy_batch_size": 128, "policy_updates": 48_000, "policy_lr": 3e-3}
 LAPTOP |= {"weight_decay": 0.05, "log_every": 500, "checkpoint_minutes": 1}
 LAPTOP |= {"probe_size": 640, "eval_episodes": 20, "eval_envs": 10}
+# Meta-World's actions are velocities, so one frame suffices, and a batch can hold as many episodes as frames.
+LAPTOP_DMW: dict[str, Any] = {"history": 1, "clip_steps": 1, "policy_shift": 3, "policy_batch_size": 32}
+LAPTOP_DMW |= {"policy_scale": 1, "policy_updates": 6000, "num_labels": (2000,)}
+LAPTOP_DMW |= {"eval_episodes": 50, "eval_steps": 200, "eval_envs": 2}
 
 
 def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
@@ -206,6 +214,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
         changes |= LAPTOP | LAPTOP_LAM | {"crop": env in TASKS and not dmw}  # a crop would cut off objects
+        changes |= LAPTOP_DMW if dmw else {}
         changes |= LAPTOP_SUITES.get(TASKS[env].suite, {}) if env in TASKS else {}
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 

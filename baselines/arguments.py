@@ -88,6 +88,10 @@ class Args:
     """with --encoder patch: transitions in one update of the policy; None: --batch-size"""
     cpu_bfloat16: bool = field(default=False, kw_only=True)
     """train in bfloat16 on a processor that has it natively (AVX-512 BF16)"""
+    clip_steps: int = field(default=16, kw_only=True)
+    """with --encoder patch: consecutive transitions that the policy trains on together, sharing their frames' codes"""
+    policy_shift: int = field(default=0, kw_only=True)
+    """with --encoder patch: largest random shift of the policy's frames in training, in pixels"""
 
     # Not a flag here, but common/ reads it.
     stages: ClassVar[str] = "all"
@@ -110,6 +114,10 @@ LAPTOP = {"encoder": "patch", "history": 8, "cpu_bfloat16": True, "batch_size": 
 LAPTOP |= {"policy_scale": 2, "policy_batch_size": 128, "policy_updates": 48_000, "policy_lr": 3e-3}
 LAPTOP |= {"weight_decay": 0.05, "log_every": 500, "checkpoint_minutes": 1}
 LAPTOP |= {"eval_episodes": 20, "eval_envs": 10}
+# Meta-World's actions are velocities, so one frame suffices, and a batch can hold as many episodes as frames.
+LAPTOP_DMW: dict[str, Any] = {"history": 1, "clip_steps": 1, "policy_shift": 3, "policy_batch_size": 32}
+LAPTOP_DMW |= {"policy_scale": 1, "policy_updates": 6000, "num_labels": (2000,)}
+LAPTOP_DMW |= {"eval_episodes": 50, "eval_steps": 200, "eval_envs": 2}
 
 
 def task_defaults(env: str, quick: bool, laptop: bool = False) -> dict[str, Any]:
@@ -123,4 +131,6 @@ def task_defaults(env: str, quick: bool, laptop: bool = False) -> dict[str, Any]
         changes |= QUICK_DMW
     if laptop:
         changes |= LAPTOP | {"crop": env in TASKS and not is_meta_world(env)}
+    if laptop and is_meta_world(env):
+        changes |= LAPTOP_DMW
     return changes

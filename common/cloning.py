@@ -16,21 +16,28 @@ from common.cli import UserError
 from common.data import NO_LABELS, Batch, Dataset, ahead
 
 OFFSETS = (-3, -1, 0, 1, 2, 4)  # of the latent actions that the decoder sees: a torque shows in the steps after it
-CLIP_STEPS = 16  # actions of a clip; its frames are encoded once for all of them
+CLIP_STEPS = 16  # --clip-steps of scripts that lack the flag
 CHUNK = 4096  # transitions that are decoded at once
 RARE = 0.01  # share of the frames in which the agent may leave the cropped region, on each side
 
 
+def clip_flags(args: Any) -> tuple[int, int]:
+    """--clip-steps and --policy-shift, which copies of scripts from before 0.14.0 lack."""
+    return getattr(args, "clip_steps", CLIP_STEPS), getattr(args, "policy_shift", 0)
+
+
 def check(args: Any, is_used: bool, switch: str) -> None:
     """UserError for flags of the policy that are out of range, or that would do nothing without `switch`."""
-    for name in ("history", "policy_batch_size"):
-        if (value := getattr(args, name)) is not None and value < 1:
-            raise UserError(f"--{name.replace('_', '-')} {value}: must be at least 1")
+    for name, least in {"history": 1, "policy_batch_size": 1, "clip_steps": 1, "policy_shift": 0}.items():
+        if (value := getattr(args, name, None)) is not None and value < least:
+            raise UserError(f"--{name.replace('_', '-')} {value}: must be at least {least}")
     if getattr(args, "decode_first", False) and args.stages == "all" and args.batch_size < 2:
         raise UserError(f"--batch-size {args.batch_size}: the batch norm of --decode-first needs at least 2")
     if not is_used and (args.crop or args.policy_batch_size or args.history != evaluation.HISTORY):
         neutral = f"--no-crop --history {evaluation.HISTORY} --policy-batch-size None"
         raise UserError(f"--crop, --history and --policy-batch-size need {switch}; without it, give {neutral}")
+    if not is_used and not getattr(args, "laptop", False) and clip_flags(args) != (CLIP_STEPS, 0):
+        raise UserError(f"--clip-steps and --policy-shift need {switch}")
 
 
 class Latents:
@@ -80,18 +87,26 @@ def targets(dataset: Dataset, labelled: np.ndarray, inferred: np.ndarray | None 
 def clips(dataset: Dataset, actions: np.ndarray, args: Any, device: torch.device, start: int) -> Iterator[Batch]:
     """Endless batches of random clips from number `start` on, with about --batch-size actions in all.
 
-    `action` (B, CLIP_STEPS, A) is NaN outside the episode and where `actions` is. `frames` (B, F, H, W, 3) are those of
-    these steps, behind --history - 1 earlier ones. The first frame stands in for those before the episode.
+    `action` (B, --clip-steps, A) is NaN outside the episode and where `actions` is. `frames` (B, F, H, W, 3) are those
+    of these steps, behind --history - 1 earlier ones. The first frame stands in for those before the episode. All
+    frames of a clip get the same cyclic shift.
     """
     known = np.flatnonzero(~np.isnan(actions[:, 0]))
-    steps = range(-CLIP_STEPS // 2, CLIP_STEPS // 2)
+    length, shift = clip_flags(args)
+    steps = range(-(length // 2), length - length // 2)
+    count = max(-(-args.batch_size // length), 2 if length == 1 else 1)  # batch norm needs two frames
 
     def load(number: int) -> Batch:
-        t = np.sort(np.random.default_rng([args.seed, number]).choice(known, -(-args.batch_size // CLIP_STEPS)))
+        rng = np.random.default_rng([args.seed, number])
+        t = np.sort(rng.choice(known, count))
         index = dataset.around(t, range(steps.start - args.history + 1, steps.stop))
-        now = index[:, -CLIP_STEPS:]
+        now = index[:, -length:]
         action = np.where((now == t[:, None] + steps)[..., None], actions[now], np.float32("nan"))
-        return {"frames": dataset.read("frames", index, pin=device.type == "cuda"), "action": torch.from_numpy(action)}
+        frames = dataset.read("frames", index, pin=device.type == "cuda")
+        if shift:
+            for clip in frames.numpy():
+                clip[:] = np.roll(clip, rng.integers(-shift, shift + 1, 2), axis=(1, 2))
+        return {"frames": frames, "action": torch.from_numpy(action)}
 
     return ahead(load, itertools.count(start), device)
 

@@ -2,6 +2,7 @@
 
 import importlib
 import shutil
+from types import SimpleNamespace
 
 import av
 import h5py
@@ -102,6 +103,7 @@ def test_cheap_networks_in_the_papers_order(data_dir, tmp_path):
     ("script", "flags"),
     [
         ("masklam", f"{DECODE_FIRST} {SHORT}"),
+        ("masklam", f"{DECODE_FIRST} {SHORT} {tiny_runs.SINGLE_FRAMES}"),
         ("baselines.bc", f"{CLIPS} --policy-updates 2"),
         ("baselines.idm", f"{CLIPS} --policy-updates 2 --idm-updates 2 --input-mask"),
     ],
@@ -123,7 +125,7 @@ def test_only_the_labelled_actions_count(script, flags, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("networks", ["", f"{tiny_runs.MOTION} --idm-mask"])
+@pytest.mark.parametrize("networks", ["", f"{tiny_runs.MOTION} --idm-mask {tiny_runs.SINGLE_FRAMES}"])
 def test_a_killed_run_ends_with_the_same_bits(networks, data_dir, tmp_path):
     schedule = "--lam-updates 4 --decoder-updates 4 --policy-updates 4"
     flags = f"--env planted --data-dir {data_dir} {DECODE_FIRST} {networks} {schedule} --cpu-bfloat16"
@@ -158,13 +160,15 @@ def test_rollouts_hand_the_policy_its_history(tmp_path, monkeypatch):
         assert [(frame.width, frame.height) for frame in video.decode(video=0)] == [(512, 296)] * 5
 
 
-def test_clips_pair_each_frame_with_its_action(data_dir):
+@pytest.mark.parametrize("length", [1, 3, 16])
+def test_clips_pair_each_frame_with_its_action(length, data_dir):
     dataset = Dataset(data_dir, "planted", "train")
     numbers = np.arange(dataset.shard_start[-1], dtype=np.float32)[:, None]
     numbers[dataset.episode_start[1:] - 1] = np.nan
-    args = masklam.Args(history=5, batch_size=100 * cloning.CLIP_STEPS)
+    args = masklam.Args(history=5, batch_size=100 * length, clip_steps=length)
     batch = next(cloning.clips(dataset, numbers, args, CPU, start=0))
-    assert batch["action"].isnan().any()
+    assert batch["action"].shape == (100, length, 1)
+    assert batch["action"].isnan().any() == (length > 1)
     for frames, actions in zip(batch["frames"], batch["action"][..., 0]):
         steps = np.flatnonzero(~actions.isnan().numpy())
         t = actions[steps].long().numpy()
@@ -172,6 +176,34 @@ def test_clips_pair_each_frame_with_its_action(data_dir):
         first = dataset.episode_start[dataset.episode_of(t[0])]
         expected = dataset.read("frames", np.maximum(t[:, None] + np.arange(-4, 1), first))
         assert frames[steps[:, None] + np.arange(5)].equal(expected)
+
+
+def first_clips(data_dir, args, start=0):
+    dataset = Dataset(data_dir, "planted", "train")
+    return next(cloning.clips(dataset, dataset.rows["action"], args, CPU, start))
+
+
+def test_each_clip_has_one_shift_and_a_resumed_run_the_same(data_dir):
+    flags = {"history": 2, "clip_steps": 2, "batch_size": 400}
+    plain, shifted, again = (first_clips(data_dir, masklam.Args(**flags, policy_shift=n), 7) for n in (0, 1, 1))
+    shifts = {(y, x) for y in (-1, 0, 1) for x in (-1, 0, 1)}
+    found = [
+        [shift for shift in shifts if before.roll(shift, (1, 2)).equal(after)]
+        for before, after in zip(plain["frames"], shifted["frames"])
+    ]
+    assert {shift for [shift] in found} == shifts
+    assert shifted["action"].nan_to_num().equal(plain["action"].nan_to_num())
+    assert again["frames"].equal(shifted["frames"])
+
+
+def test_scripts_without_the_clip_flags_get_their_batches(data_dir):
+    released = first_clips(data_dir, SimpleNamespace(seed=1, history=3, batch_size=32))
+    assert released["frames"].shape[:2] == (2, 18)
+    assert released["frames"].equal(first_clips(data_dir, masklam.Args(batch_size=32))["frames"])
+
+
+def test_a_batch_of_one_frame_gets_a_second_for_batch_norm(data_dir):
+    assert len(first_clips(data_dir, masklam.Args(history=1, clip_steps=1, batch_size=1))["frames"]) == 2
 
 
 def test_the_decoders_context_stays_in_the_episode(data_dir):
@@ -217,9 +249,28 @@ def test_the_preset_names_its_runs_and_crops_only_the_control_suite(script):
     assert not defaults("push", False, True).crop and not defaults("mine", False, True).crop
 
 
+@pytest.mark.parametrize("env", ["cheetah-run", "push"])
+def test_all_scripts_get_the_same_policy_and_labels(env):
+    scripts = ["lapo", "laom_labels", "laof", "lapo_slots", "baselines.bc", "baselines.idm"]
+    names = ["history", "clip_steps", "crop", "num_labels", "eval_episodes", "eval_steps"]
+    names += [f"policy_{name}" for name in ("shift", "scale", "batch_size", "updates", "lr")]
+    ours = masklam.defaults(env, False, True)
+    assert (ours.history == 1) == (env == "push")
+    for script in scripts:
+        args = importlib.import_module(script).defaults(env, False, True)
+        assert [getattr(args, name) for name in names] == [getattr(ours, name) for name in names], script
+        assert getattr(args, "lam_labels", 0) <= min(args.num_labels), script
+
+
 @pytest.mark.parametrize(
     ("flags", "message"),
-    [("--history 5", "need --decode-first"), ("--decode-first --history 0", "--history 0: must be at least 1")],
+    [
+        ("--history 5", "need --decode-first"),
+        ("--policy-shift 2", "need --decode-first"),
+        ("--decode-first --history 0", "--history 0: must be at least 1"),
+        ("--decode-first --clip-steps 0", "--clip-steps 0: must be at least 1"),
+        ("--decode-first --policy-shift -1", "--policy-shift -1: must be at least 0"),
+    ],
 )
 def test_mistakes_show_before_training(flags, message, data_dir, tmp_path):
     with pytest.raises(UserError, match=message):

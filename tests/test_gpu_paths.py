@@ -33,7 +33,7 @@ SCRIPTS = {
 LAPTOP = {
     "masklam": (3, f"{tiny_runs.DECODE_FIRST} {tiny_runs.MOTION} --idm-mask --cpu-bfloat16"),
     "lapo": (3, f"--encoder patch {tiny_runs.MOTION} --no-warp"),
-    "baselines.idm": (2, f"{tiny_runs.CLIPS} --input-mask"),
+    "baselines.idm": (2, f"{tiny_runs.CLIPS} {tiny_runs.SINGLE_FRAMES} --input-mask"),
 }
 FAST = ("masklam",)
 EACH_SCRIPT = [pytest.param(name, marks=() if name in FAST else pytest.mark.slow) for name in SCRIPTS]
