@@ -139,9 +139,8 @@ def test_released_figures_are_drawn(case):
         importlib.import_module, ["benchmarks.figures", "benchmarks.teaser", "benchmarks.ten_episodes"]
     )
     figures.draw_additions(Path("additions.png"))
-    ten.draw_budgets(
-        Path("budgets.png"), pd.DataFrame(ten.read_json(figures.RECORDS / "ten_episodes_cpu.json")["runs"])
-    )
+    runs = pd.DataFrame({"task": "push", "labels": "pose", "episodes": [1, 10], "success_rate": [0.1, 0.9]})
+    ten.draw_budgets(Path("budgets.png"), runs)
     python(f"{FIRST} --name two --test 0.25")
     python(f"masklam.py {FAST} --env two --variant a")
     teaser.main(teaser.Args(Path("shares.png"), (Path("runs/masklam/two/a/seed1"),)))
