@@ -92,6 +92,12 @@ class Args:
     """with --encoder patch: consecutive transitions that the policy trains on together, sharing their frames' codes"""
     policy_shift: int = field(default=0, kw_only=True)
     """with --encoder patch: largest random shift of the policy's frames in training, in pixels"""
+    policy_mask: bool = field(default=False, kw_only=True)
+    """with --encoder patch: the policy holds a segmenter, and sees only the agent and the scenery of all episodes"""
+    pretrain_encoder: bool = field(default=False, kw_only=True)
+    """with --encoder patch: first train the policy's encoder on single frames, then its MLP on the frozen codes"""
+    censored_loss: bool = field(default=False, kw_only=True)
+    """with --encoder patch: the policy has a squared error that ignores overshooting -1 and 1"""
 
     # Not a flag here, but common/ reads it.
     stages: ClassVar[str] = "all"

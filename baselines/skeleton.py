@@ -23,6 +23,7 @@ from common import cloning, evaluation
 from common.data import Batch, Batches, Dataset, normalise
 from common.device import autocast, get_device
 from common.run import Run, seed_update
+from segmentation.foreground import Foreground
 
 
 class ResidualBlock(nn.Module):
@@ -96,19 +97,30 @@ class HistoryPolicy(nn.Module):
     def __init__(self, args: Args, box: list[int], action_dim: int, code_dim: int = 64, hidden_dim: int = 256) -> None:
         super().__init__()
         self.box, self.history = box, args.history
-        trunk = TRUNKS[args.encoder](3, args.policy_scale)
-        head = nn.Linear(32 * args.policy_scale * (box[2] // 8) * (box[3] // 8), code_dim)
-        self.encoder = nn.Sequential(trunk, nn.Flatten(), head, nn.BatchNorm1d(code_dim))
+        self.foreground = Foreground() if args.policy_mask else None
+        trunk = TRUNKS[args.encoder](4 if self.foreground else 3, args.policy_scale)
+        width, layers = 32 * args.policy_scale * (box[2] // 8) * (box[3] // 8), []
+        if args.pretrain_encoder:
+            width, layers = 128, [nn.Linear(width, 128), nn.BatchNorm1d(128), nn.GELU()]
+        self.encoder = nn.Sequential(trunk, nn.Flatten(), *layers, nn.Linear(width, code_dim), nn.BatchNorm1d(code_dim))
         first = nn.Linear(args.history * code_dim, hidden_dim)
         self.mlp = nn.Sequential(first, nn.LayerNorm(hidden_dim), nn.GELU(), ActionDecoder(hidden_dim, action_dim))
 
-    def forward(self, frames: Tensor) -> Tensor:
-        """Clips, uint8 (B, F, H, W, 3), to the actions (B, F - history + 1, A) at all frames that have a history."""
+    def encode(self, frames: Tensor) -> Tensor:
+        """Clips, uint8 (B, F, H, W, 3), to codes (B, F, code_dim)."""
         top, left, height, width = self.box
-        seen = normalise(frames[:, :, top : top + height, left : left + width])
-        codes = self.encoder(seen.flatten(0, 1)).unflatten(0, frames.shape[:2]).unfold(1, self.history, 1)
+        cropped = frames[:, :, top : top + height, left : left + width]
+        seen = self.foreground(frames, self.box) if self.foreground else normalise(cropped)
+        return self.encoder(seen.flatten(0, 1)).unflatten(0, frames.shape[:2])
+
+    def head(self, codes: Tensor) -> Tensor:
+        """Codes (B, F, code_dim) to the actions (B, F - history + 1, A) at all frames that have a history."""
+        codes = codes.unfold(1, self.history, 1)
         changes = 3 * codes.diff()  # small beside the codes, but they tell the velocities
         return self.mlp(torch.cat([codes[..., -1:], changes], dim=-1).flatten(2))
+
+    def forward(self, frames: Tensor) -> Tensor:
+        return self.head(self.encode(frames))
 
     def act(self, frames: Tensor) -> Tensor:
         return self(frames)[:, -1]
@@ -232,12 +244,28 @@ def clone_actions(run: Run, args: Args, count: int, actions: np.ndarray, train_s
     torch.manual_seed(args.seed)
     policy = HistoryPolicy(args, run.result["region"]["box"], actions.shape[1])
     policy.apply(orthogonal_init).to(device, memory_format=torch.channels_last)
+    if policy.foreground:
+        train_set = policy.foreground.fit(train_set, run.dir / "segmenter.pt", args.policy_updates)
 
-    def loss(batch: Batch) -> dict[str, Tensor]:
-        predicted, is_known = policy(batch["frames"]).float(), ~batch["action"].isnan()
-        errors = F.smooth_l1_loss(predicted, batch["action"].nan_to_num(), reduction="none", beta=0.2)
+    def loss(network: Callable[[Tensor], Tensor], field: str, batch: Batch) -> dict[str, Tensor]:
+        predicted, is_known = network(batch[field]).float(), ~batch["action"].isnan()
+        action = batch["action"].nan_to_num()
+        if args.censored_loss:
+            errors = (cloning.censor(predicted, action) - action).square()
+        else:
+            errors = F.smooth_l1_loss(predicted, action, reduction="none", beta=0.2)
         return {"loss": (errors * is_known).sum() / is_known.sum()}
 
     args = replace(args, batch_size=args.policy_batch_size or args.batch_size)
-    train(run, args, f"policy-{count}", policy, loss, partial(cloning.clips, train_set, actions, args, device))
+    if args.pretrain_encoder:
+        single, nearby = replace(args, history=1), cloning.nearby_actions(train_set, actions)
+        pretrained = HistoryPolicy(single, policy.box, nearby.shape[1]).apply(orthogonal_init).to(device)
+        pretrained.foreground, pretrained.encoder = policy.foreground, policy.encoder
+        batches = partial(cloning.clips, train_set, nearby, single, device)
+        train(run, args, f"policy-encoder-{count}", pretrained, partial(loss, pretrained, "frames"), batches)
+        batches = cloning.frozen_codes(policy.eval().encode, train_set, actions, args, device)
+        train(run, args, f"policy-{count}", policy, partial(loss, policy.head, "codes"), batches)
+    else:
+        batches = partial(cloning.clips, train_set, actions, args, device)
+        train(run, args, f"policy-{count}", policy, partial(loss, policy, "frames"), batches)
     run.evaluate(count, partial(evaluation.rollout, policy.act, test_set, args, device))

@@ -10,12 +10,14 @@ from typing import Any
 import numpy as np
 import torch
 from torch import Tensor
+from tqdm import tqdm
 
 from common import evaluation
 from common.cli import UserError
-from common.data import NO_LABELS, Batch, Dataset, ahead
+from common.data import NO_LABELS, Batch, Batches, Dataset, ahead, random_rows
 
 OFFSETS = (-3, -1, 0, 1, 2, 4)  # of the latent actions that the decoder sees: a torque shows in the steps after it
+NEARBY = (0, -8, -4, -2, -1, 1, 2, 4, 8)  # of the actions that --pretrain-encoder predicts from a frame
 CLIP_STEPS = 16  # --clip-steps of scripts that lack the flag
 CHUNK = 4096  # transitions that are decoded at once
 RARE = 0.01  # share of the frames in which the agent may leave the cropped region, on each side
@@ -38,6 +40,8 @@ def check(args: Any, is_used: bool, switch: str) -> None:
         raise UserError(f"--crop, --history and --policy-batch-size need {switch}; without it, give {neutral}")
     if not is_used and not getattr(args, "laptop", False) and clip_flags(args) != (CLIP_STEPS, 0):
         raise UserError(f"--clip-steps and --policy-shift need {switch}")
+    if not is_used and (getattr(args, "policy_mask", False) or getattr(args, "pretrain_encoder", False)):
+        raise UserError(f"--policy-mask and --pretrain-encoder need {switch}")
 
 
 class Latents:
@@ -84,6 +88,28 @@ def targets(dataset: Dataset, labelled: np.ndarray, inferred: np.ndarray | None 
     return actions
 
 
+def censor(predicted: Tensor, action: Tensor) -> Tensor:
+    """`predicted`, clipped where the true action lies at the same limit: it may have been clipped from any value."""
+    return torch.where((action.abs() >= 1) & (predicted * action > 1), action, predicted)
+
+
+def nearby_actions(dataset: Dataset, actions: np.ndarray) -> np.ndarray:
+    """For each frame its own action and those at the other NEARBY steps: together they tell more of its pose."""
+    return actions[dataset.around(np.arange(len(actions)), NEARBY)].reshape(len(actions), -1)
+
+
+def policy_frames(dataset: Dataset, index: np.ndarray, args: Any, pin: bool = False) -> Tensor:
+    """The frames at `index`, uint8 (B, F, H, W, 3); with --policy-mask their masks are a fourth channel."""
+    frames = dataset.read("frames", index, pin=pin)
+    if not getattr(args, "policy_mask", False):
+        return frames
+    both = torch.empty(*frames.shape[:-1], 4, dtype=torch.uint8, pin_memory=pin)
+    for channel in range(3):  # far faster than concatenating along so short an axis
+        both.numpy()[..., channel] = frames.numpy()[..., channel]
+    both.numpy()[..., 3] = np.unpackbits(dataset.read("masks", index).numpy(), axis=-1).reshape(frames.shape[:-1])
+    return both
+
+
 def clips(dataset: Dataset, actions: np.ndarray, args: Any, device: torch.device, start: int) -> Iterator[Batch]:
     """Endless batches of random clips from number `start` on, with about --batch-size actions in all.
 
@@ -102,13 +128,32 @@ def clips(dataset: Dataset, actions: np.ndarray, args: Any, device: torch.device
         index = dataset.around(t, range(steps.start - args.history + 1, steps.stop))
         now = index[:, -length:]
         action = np.where((now == t[:, None] + steps)[..., None], actions[now], np.float32("nan"))
-        frames = dataset.read("frames", index, pin=device.type == "cuda")
+        frames = policy_frames(dataset, index, args, pin=device.type == "cuda")
         if shift:
             for clip in frames.numpy():
                 clip[:] = np.roll(clip, rng.integers(-shift, shift + 1, 2), axis=(1, 2))
         return {"frames": frames, "action": torch.from_numpy(action)}
 
     return ahead(load, itertools.count(start), device)
+
+
+def frozen_codes(
+    encode: Callable[[Tensor], Tensor], dataset: Dataset, actions: np.ndarray, args: Any, device: torch.device
+) -> Batches:
+    """Encodes each frame once. Gives batches of random transitions: `codes` (B, --history, C), `action` (B, 1, A)."""
+    known = np.flatnonzero(~np.isnan(actions[:, 0]))
+    history = dataset.around(known, range(1 - args.history, 1))
+    frames, rows = np.unique(history, return_inverse=True)
+    with torch.no_grad():
+        chunks = tqdm(np.array_split(frames[:, None], -(-len(frames) // 128)), "codes", unit="batch", disable=None)
+        codes = torch.cat([encode(policy_frames(dataset, chunk, args).to(device))[:, 0] for chunk in chunks])
+    table = {"rows": torch.from_numpy(rows.reshape(history.shape)), "action": torch.from_numpy(actions[known, None])}
+
+    def batches(start: int) -> Iterator[Batch]:
+        for batch in random_rows(table, batch_size=args.batch_size, seed=args.seed, device=device, start=start):
+            yield {"codes": codes[batch["rows"]], "action": batch["action"]}
+
+    return batches
 
 
 def region(dataset: Dataset, crop: bool) -> dict[str, list[int]]:

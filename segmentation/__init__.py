@@ -1,1 +1,1 @@
-"""Masks from SAM 2.1: weights, prompts, distillation and the quality report. No method script imports this."""
+"""Masks from SAM 2.1: weights, prompts, distillation, the quality report, and the segmenter of a policy."""

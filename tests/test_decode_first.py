@@ -104,7 +104,9 @@ def test_cheap_networks_in_the_papers_order(data_dir, tmp_path):
     [
         ("masklam", f"{DECODE_FIRST} {SHORT}"),
         ("masklam", f"{DECODE_FIRST} {SHORT} {tiny_runs.SINGLE_FRAMES}"),
+        ("masklam", f"{DECODE_FIRST} {SHORT} {tiny_runs.MASKED}"),
         ("baselines.bc", f"{CLIPS} --policy-updates 2"),
+        ("baselines.bc", f"{CLIPS} --policy-updates 2 {tiny_runs.MASKED}"),
         ("baselines.idm", f"{CLIPS} --policy-updates 2 --idm-updates 2 --input-mask"),
     ],
 )
@@ -125,11 +127,11 @@ def test_only_the_labelled_actions_count(script, flags, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("networks", ["", f"{tiny_runs.MOTION} --idm-mask {tiny_runs.SINGLE_FRAMES}"])
+@pytest.mark.parametrize("networks", ["", f"{tiny_runs.MOTION} --idm-mask {tiny_runs.SINGLE_FRAMES}", tiny_runs.MASKED])
 def test_a_killed_run_ends_with_the_same_bits(networks, data_dir, tmp_path):
     schedule = "--lam-updates 4 --decoder-updates 4 --policy-updates 4"
     flags = f"--env planted --data-dir {data_dir} {DECODE_FIRST} {networks} {schedule} --cpu-bfloat16"
-    stages = ("lam", "decoder-100", "policy-100")
+    stages = ("lam", "decoder-100", *["policy-encoder-100"] * (networks == tiny_runs.MASKED), "policy-100")
     for name in ("whole", "killed"):
         (tmp_path / name).mkdir()
     for stage in stages:
@@ -252,8 +254,8 @@ def test_the_preset_names_its_runs_and_crops_only_the_control_suite(script):
 @pytest.mark.parametrize("env", ["cheetah-run", "push"])
 def test_all_scripts_get_the_same_policy_and_labels(env):
     scripts = ["lapo", "laom_labels", "laof", "lapo_slots", "baselines.bc", "baselines.idm"]
-    names = ["history", "clip_steps", "crop", "num_labels", "eval_episodes", "eval_steps"]
-    names += [f"policy_{name}" for name in ("shift", "scale", "batch_size", "updates", "lr")]
+    names = ["history", "clip_steps", "crop", "pretrain_encoder", "num_labels", "eval_episodes", "eval_steps"]
+    names += [f"policy_{name}" for name in ("mask", "shift", "scale", "batch_size", "updates", "lr")]
     ours = masklam.defaults(env, False, True)
     assert (ours.history == 1) == (env == "push")
     for script in scripts:
@@ -267,6 +269,8 @@ def test_all_scripts_get_the_same_policy_and_labels(env):
     [
         ("--history 5", "need --decode-first"),
         ("--policy-shift 2", "need --decode-first"),
+        ("--pretrain-encoder", "need --decode-first"),
+        ("--policy-mask", "need --decode-first"),
         ("--decode-first --history 0", "--history 0: must be at least 1"),
         ("--decode-first --clip-steps 0", "--clip-steps 0: must be at least 1"),
         ("--decode-first --policy-shift -1", "--policy-shift -1: must be at least 0"),

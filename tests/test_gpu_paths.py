@@ -17,6 +17,8 @@ import label_actions
 import lapo
 from common import pictures
 from common.run import releases
+from segmentation import foreground
+from segmentation.student import Student
 
 # Of each script the number of stages, and flags beside its defaults.
 SCRIPTS = {
@@ -33,6 +35,7 @@ SCRIPTS = {
 LAPTOP = {
     "masklam": (3, f"{tiny_runs.DECODE_FIRST} {tiny_runs.MOTION} --idm-mask --cpu-bfloat16"),
     "lapo": (3, f"--encoder patch {tiny_runs.MOTION} --no-warp"),
+    "baselines.bc": (2, f"{tiny_runs.CLIPS} {tiny_runs.MASKED}"),
     "baselines.idm": (2, f"{tiny_runs.CLIPS} {tiny_runs.SINGLE_FRAMES} --input-mask"),
 }
 FAST = ("masklam",)
@@ -103,7 +106,9 @@ def test_the_papers_size_on_a_fake_gpu(script, paper_data, losses):
 
 @pytest.mark.filterwarnings("ignore:.*copying from a non-meta parameter")
 @pytest.mark.parametrize("script", LAPTOP)
-def test_the_laptop_flags_on_a_fake_gpu(script, data_dir, losses):
+def test_the_laptop_flags_on_a_fake_gpu(script, data_dir, losses, monkeypatch):
+    monkeypatch.setattr(torch.optim.AdamW, "step", lambda self: None)  # the segmenter's: meta has no fused one
+    monkeypatch.setattr(foreground, "load_student", lambda path, device: Student(32).to(device).eval())
     stages, flags = LAPTOP[script]
     run_main(script, data_dir, 1, f"--quick --device meta {flags}")
     assert [(loss.device, loss.dtype) for loss in losses] == [(fake_gpu.CUDA, torch.float32)] * stages

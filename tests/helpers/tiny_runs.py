@@ -30,6 +30,7 @@ TINY_BASELINE = (
 BASELINES = {"baselines.bc": TINY_BASELINE, "baselines.idm": f"{TINY_BASELINE} --idm-updates 20"}
 CLIPS = "--encoder patch --history 4 --crop --policy-batch-size 32"
 DECODE_FIRST = f"{CLIPS} --decode-first"
+MASKED = "--policy-mask --pretrain-encoder --censored-loss --clip-steps 1 --policy-shift 1"
 SINGLE_FRAMES = "--history 1 --clip-steps 1 --policy-shift 1"
 MOTION = "--warp --frame-codes --predict-later --max-offset 4 --lam-size 16"
 
