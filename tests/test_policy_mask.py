@@ -182,7 +182,7 @@ def test_the_benchmark_runs(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(nmse, "META_WORLD", small)
     train = ten_episodes.train
     short = " --policy-updates 2 --eval-episodes 1 --eval-steps 2"
-    method = " --lam-updates 1 --latent-dim 4 --decoder-updates 1 --num-labels 12"
+    method = " --lam-updates 1 --latent-dim 4 --decoder-updates 1 --num-labels 12 --batch-size 4"
     monkeypatch.setattr(ten_episodes, "train", lambda *a: train(*a[:-1], a[-1] + short + method * ("masklam" in a[-1])))
     folders = {name: tmp_path / name for name in ("data_dir", "runs_dir", "record")}
     for actions in ("inferred", "true"):

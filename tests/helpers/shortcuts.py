@@ -75,9 +75,10 @@ def real_processes():
 
 
 def python(command: list[str], stdout=None, stderr=None, env=None) -> subprocess.CompletedProcess:
-    """As `subprocess.run` of `python script.py ...`, but in this process."""
-    with mock.patch.object(sys, "argv", command[1:]), contextlib.redirect_stdout(stdout or sys.stdout):
-        runpy.run_path(command[1], run_name="__main__")
+    """As `subprocess.run` of `python script.py ...` or `python -m module ...`, but in this process."""
+    run, words = (runpy.run_module, command[2:]) if command[1] == "-m" else (runpy.run_path, command[1:])
+    with mock.patch.object(sys, "argv", words), contextlib.redirect_stdout(stdout or sys.stdout):
+        run(words[0], run_name="__main__", **{"alter_sys": True} if command[1] == "-m" else {})
     return subprocess.CompletedProcess(command, 0)
 
 
