@@ -60,7 +60,8 @@ def encoded(pixels: np.ndarray, kind: str = "png") -> bytes:
 
 
 # Codec, pixel format and options. H264 has B-frames and open groups of pictures.
-H264 = ("libx264", "yuv420p", {"crf": "12", "x264-params": "b-adapt=0:scenecut=0:keyint=15:open-gop=1"})
+# asm=0: on some processors x264's assembly gives other bytes for the same frames, which would be another recording.
+H264 = ("libx264", "yuv420p", {"crf": "12", "x264-params": "b-adapt=0:scenecut=0:keyint=15:open-gop=1:asm=0"})
 LOSSLESS = ("libx264", "yuv444p", {"qp": "0", "preset": "ultrafast", "g": "5"})
 AV1 = ("libsvtav1", "yuv420p", {"crf": "10", "preset": "12", "g": "2", "svtav1-params": "lp=1"})  # LeRobot's default
 
