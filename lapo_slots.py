@@ -879,7 +879,7 @@ def clone_actions(run: Run, args: Args, count: int, actions: np.ndarray, train_s
         single, nearby = replace(args, history=1), cloning.nearby_actions(train_set, actions)
         pretrained = HistoryPolicy(single, policy.box, nearby.shape[1]).apply(orthogonal_init).to(device)
         pretrained.foreground, pretrained.encoder = policy.foreground, policy.encoder
-        batches = partial(cloning.clips, train_set, nearby, single, device)
+        batches: Batches = partial(cloning.clips, train_set, nearby, single, device)
         train(run, args, f"policy-encoder-{count}", pretrained, partial(loss, pretrained, "frames"), batches)
         batches = cloning.frozen_codes(policy.eval().encode, train_set, actions, args, device)
         train(run, args, f"policy-{count}", policy, partial(loss, policy.head, "codes"), batches)
