@@ -2,17 +2,19 @@
 PYTHON ?= python3
 BIN := .venv/bin
 INSTALLED := .venv/installed
-# The quick start is --laptop with fewer videos and updates.
-START := --env cheetah-run --data-dir data/start
-SHORTER := --laptop --lam-updates 1000 --decoder-updates 4000 --policy-updates 8000 --eval-episodes 10
-# Its masks. sam: distilled from SAM 2.1; gt: the simulator's, which need no download.
-MASKS ?= sam
-LAPO_RUN := runs/lapo/cheetah-run/quickstart/seed1
-MASKLAM_RUN := runs/masklam/cheetah-run/quickstart-$(MASKS)/seed1
-LAPO_LOG := runs/logs/quickstart-lapo.log
-MASKS_FIGURE := data/start/cheetah-run/$(if $(filter sam,$(MASKS)),sam,episodes).png
-VIDEO := runs/quickstart.mp4
 SEED ?= 1
+# The quick start is --laptop with fewer videos, labels and updates.
+START := --env cheetah-run --data-dir data/quickstart
+SHORTER := --laptop --num-labels 2000 --latent-dim 256 --probe-size 256 --lam-updates 600 --decoder-updates 1500
+SHORTER += --policy-updates 1500 --eval-episodes 10 --eval-steps 500 --eval-envs 2
+# Its masks. sam: of the shipped segmenter, which was distilled from SAM 2.1; gt: the simulator's.
+MASKS ?= sam
+RUN = $(START) $(SHORTER) --mask-source $(MASKS) --variant start-$(MASKS) --seed $(SEED)
+LAPO_RUN := runs/lapo/cheetah-run/start-$(MASKS)/seed$(SEED)
+MASKLAM_RUN := runs/masklam/cheetah-run/start-$(MASKS)/seed$(SEED)
+LAPO_LOG := runs/logs/quickstart-lapo.log
+MASKS_FIGURE := data/quickstart/cheetah-run/$(if $(filter sam,$(MASKS)),sam,episodes).png
+VIDEO := runs/quickstart.mp4
 # Threads of each of the quick start's two parallel jobs.
 HALF_THE_CORES = OMP_NUM_THREADS=$$(( ($$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1) / 2 ))
 
@@ -38,38 +40,35 @@ $(INSTALLED): requirements.txt requirements-sam.txt
 
 # The minutes are estimates for two idle cores; benchmarks/results/quickstart_cpu.json has a measurement.
 quickstart: $(INSTALLED)
-ifeq ($(MASKS),sam)
-	@$(BIN)/python -c 'from segmentation.weights import download; download("without SAM, run: make quickstart MASKS=gt")'
-endif
 	@printf '\n[1/4] Rendering cheetah-run with moving backgrounds (about 2 minutes)\n'
-	$(BIN)/python make_dataset.py $(START) --laptop --train-transitions 65000 --test-transitions 5000
+	$(BIN)/python make_dataset.py $(START) --laptop --seed 1 --episode-length 500 --shard-transitions 2000 \
+	    --train-transitions 24000 --test-transitions 4000
+ifeq ($(MASKS),sam)
+	@printf '\n[2/4] Masking all frames with the shipped segmenter, a student of SAM 2.1 (about a minute)\n'
+	$(BIN)/python make_masks.py $(START) --student pretrained/cheetah-segmenter.pt
+else
+	@printf '\n[2/4] Taking the masks of the simulator\n'
+endif
+	@printf '\n[3/4] Training MaskLAM, and beside it LAPO, which writes to $(LAPO_LOG) (about 7 minutes)\n'
 	@$(MAKE) --no-print-directory --jobs 2 quickstart-lapo quickstart-masklam
 	@printf '\n[4/4] Comparing the two (seconds). Lower is better for NMSE and the background share\n'
 	$(BIN)/python make_figures.py --compare $(LAPO_RUN) $(MASKLAM_RUN)
 	$(BIN)/python -m benchmarks.animation $(LAPO_RUN) --others $(MASKLAM_RUN) --titles LAPO MaskLAM \
-	    --side-by-side --episodes 1 --steps 1000 --output $(VIDEO)
+	    --side-by-side --episodes 1 --steps 500 --output $(VIDEO)
 	@printf '\nOpen %s for both cheetahs, %s for the masks, and %s for the predicted frames\n' \
 	    $(VIDEO) $(MASKS_FIGURE) $(MASKLAM_RUN)/world_model.png
 
 quickstart-lapo:
 	@mkdir -p $(dir $(LAPO_LOG))
-	@$(HALF_THE_CORES) $(BIN)/python lapo.py $(START) $(SHORTER) --variant quickstart >$(LAPO_LOG) 2>&1 || { tail -n 20 $(LAPO_LOG); exit 1; }
+	@$(HALF_THE_CORES) $(BIN)/python lapo.py $(RUN) >$(LAPO_LOG) 2>&1 || { tail -n 20 $(LAPO_LOG); exit 1; }
 	@sed -n '/saved script/p' $(LAPO_LOG)
 
-# MaskLAM starts later than LAPO, and takes over its cores when it ends.
 quickstart-masklam:
-ifeq ($(MASKS),sam)
-	@printf '\n[2/4] Distilling masks from SAM 2.1 (about 6 minutes). Meanwhile LAPO trains: $(LAPO_LOG)\n'
-	$(HALF_THE_CORES) $(BIN)/python make_masks.py $(START) --distill
-else
-	@printf '\n[2/4] Taking the masks of the simulator. LAPO trains beside the next step: $(LAPO_LOG)\n'
-endif
-	@printf '\n[3/4] Training MaskLAM: latent actions, action decoder, policy and rollouts (about 13 minutes)\n'
-	$(BIN)/python masklam.py $(START) $(SHORTER) --mask-source $(MASKS) --variant quickstart-$(MASKS)
+	$(HALF_THE_CORES) $(BIN)/python masklam.py $(RUN)
 
 # From nothing to a cheetah that runs, and its video.
 cheetah: $(INSTALLED)
-	@$(BIN)/python -c 'from segmentation.weights import download; download("without SAM, run: make quickstart MASKS=gt")'
+	@$(BIN)/python -c 'from segmentation.weights import download; download("without SAM, run: make quickstart")'
 	$(BIN)/python masklam.py --env cheetah-run --mask-source sam --laptop --capture-video --seed $(SEED)
 	@printf '\nOpen runs/masklam/cheetah-run/laptop_mask-source=sam/seed$(SEED)/policy-20000.mp4\n'
 
@@ -97,4 +96,4 @@ lint: $(INSTALLED)
 	$(BIN)/mypy
 
 clean:
-	rm -rf .venv data/start runs/lapo/cheetah-run/quickstart runs/masklam/cheetah-run/quickstart-* $(VIDEO)
+	rm -rf .venv data/quickstart runs/lapo/cheetah-run/start-* runs/masklam/cheetah-run/start-* $(VIDEO)

@@ -209,6 +209,9 @@ LAPTOP |= {"batch_size": 64, "lam_updates": 3000, "lam_lr": 2e-3, "decoder_updat
 LAPTOP |= {"policy_scale": 2, "policy_batch_size": 128, "policy_updates": 48_000, "policy_lr": 3e-3}
 LAPTOP |= {"weight_decay": 0.05, "log_every": 500, "checkpoint_minutes": 1}
 LAPTOP |= {"probe_size": 640, "eval_episodes": 20, "eval_envs": 10}
+# Under distractors a policy memorizes the backgrounds, unless it sees only the agent and the floor.
+LAPTOP_DCS: dict[str, Any] = {"crop": True, "policy_mask": True, "pretrain_encoder": True, "censored_loss": True}
+LAPTOP_DCS |= {"clip_steps": 1, "policy_shift": 1, "policy_batch_size": 96, "policy_updates": 9000}
 # Meta-World's actions are velocities, so one frame suffices, and a batch can hold as many episodes as frames.
 LAPTOP_DMW: dict[str, Any] = {"history": 1, "clip_steps": 1, "policy_shift": 3, "policy_batch_size": 32}
 LAPTOP_DMW |= {"policy_scale": 1, "policy_updates": 6000, "num_labels": (2000,)}
@@ -220,9 +223,9 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     dmw = is_meta_world(env)
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
-        changes |= LAPTOP | LAPTOP_LAM | {"crop": env in TASKS and not dmw}  # a crop would cut off objects
-        changes |= LAPTOP_DMW if dmw else {}
-        changes |= LAPTOP_SUITES.get(TASKS[env].suite, {}) if env in TASKS else {}
+        changes |= LAPTOP | LAPTOP_LAM | {"crop": False}  # outside the Control Suite it would cut off objects
+    if laptop and env in TASKS:
+        changes |= (LAPTOP_DMW if dmw else LAPTOP_DCS) | LAPTOP_SUITES.get(TASKS[env].suite, {})
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 
@@ -657,7 +660,7 @@ def main(args: Args) -> None:
     device = get_device(args.device)
     cloning.check(args, args.decode_first, "--decode-first")
     make_missing_data(args, __file__)
-    train_set = open_split(args, "train", [*FIELDS, "masks"] if args.crop or args.policy_mask else FIELDS)
+    train_set = cloning.open_train_split(args, FIELDS)
     test_set = open_split(args, "test", FIELDS)
     run = Run(args, defaults(args.env, args.quick, args.laptop), __file__, train_set)
     if run.is_finished(args):

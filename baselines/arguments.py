@@ -120,6 +120,9 @@ LAPTOP = {"encoder": "patch", "history": 8, "cpu_bfloat16": True, "batch_size": 
 LAPTOP |= {"policy_scale": 2, "policy_batch_size": 128, "policy_updates": 48_000, "policy_lr": 3e-3}
 LAPTOP |= {"weight_decay": 0.05, "log_every": 500, "checkpoint_minutes": 1}
 LAPTOP |= {"eval_episodes": 20, "eval_envs": 10}
+# Under distractors a policy memorizes the backgrounds, unless it sees only the agent and the floor.
+LAPTOP_DCS: dict[str, Any] = {"crop": True, "policy_mask": True, "pretrain_encoder": True, "censored_loss": True}
+LAPTOP_DCS |= {"clip_steps": 1, "policy_shift": 1, "policy_batch_size": 96, "policy_updates": 9000}
 # Meta-World's actions are velocities, so one frame suffices, and a batch can hold as many episodes as frames.
 LAPTOP_DMW: dict[str, Any] = {"history": 1, "clip_steps": 1, "policy_shift": 3, "policy_batch_size": 32}
 LAPTOP_DMW |= {"policy_scale": 1, "policy_updates": 6000, "num_labels": (2000,)}
@@ -136,7 +139,7 @@ def task_defaults(env: str, quick: bool, laptop: bool = False) -> dict[str, Any]
     if quick and is_meta_world(env):
         changes |= QUICK_DMW
     if laptop:
-        changes |= LAPTOP | {"crop": env in TASKS and not is_meta_world(env)}
-    if laptop and is_meta_world(env):
-        changes |= LAPTOP_DMW
+        changes |= LAPTOP | {"crop": False}
+    if laptop and env in TASKS:
+        changes |= LAPTOP_DMW if is_meta_world(env) else LAPTOP_DCS
     return changes

@@ -48,10 +48,9 @@ def open_labelled(args: Args, fields: Sequence[str] = ("frames",)) -> tuple[Data
     cloning.check(args, args.encoder == "patch", "--encoder patch")
     if args.swap_backgrounds and (args.encoder == "patch" or "masks" in fields):
         raise UserError("--swap-backgrounds works with neither --encoder patch nor --input-mask")
-    if args.censored_loss and args.encoder != "patch":
+    if args.censored_loss and args.encoder != "patch" and not args.laptop:
         raise UserError("--censored-loss needs --encoder patch")
-    needs_masks = args.swap_backgrounds or args.crop or args.policy_mask
-    train_set = open_split(args, "train", [*fields, "masks"] if needs_masks else fields)
+    train_set = cloning.open_train_split(args, [*fields, "masks"] if args.swap_backgrounds else fields)
     if "action" not in train_set.rows:
         raise UserError(f"{train_set.folder} has no actions, which the baselines learn from")
     test_set = open_split(args, "test", fields)

@@ -3,7 +3,6 @@
     python -m benchmarks.policy
     python -m benchmarks.policy --tasks pick-place --actions inferred true
 
-The Control Suite gets the flags of POLICY too.
 It uses one core; start it again with other --tasks for each further one. Rerun the same command to resume.
 """
 
@@ -26,8 +25,6 @@ from reports.paper import DCS, DMW, PAPER
 # Short episodes show more starts, from which the agent has to get up or gain speed. Rollouts have the task's length.
 CONTROL_SUITE = "--seed 3 --episode-length 250 --train-transitions 120000 --test-transitions 5000"
 NOISE = "--action-noise 0.15 --noise-correlation 0.8"
-POLICY = "--policy-mask --pretrain-encoder --censored-loss --clip-steps 1 --policy-shift 1"
-POLICY += " --policy-batch-size 96 --policy-updates 9000"
 NOISY_CHEETAH = "noisy-cheetah"
 TUNING_TASKS = ("reach", "push")  # the policy was tuned on their datasets of benchmarks.nmse
 
@@ -68,8 +65,7 @@ def measure(args: Args, task: str) -> dict[str, Any]:
     transitions = len(Dataset(folders.data_dir, env, "train").transitions)
     scripts = {"inferred": "masklam.py", "true": f"-m baselines.bc --num-labels {transitions}"}
     for actions in args.actions:
-        command = f"{scripts[actions]} --laptop --mask-source sam" + f" {POLICY}" * (env in DCS)
-        run = ten_episodes.train(folders, env, actions, 1, command)
+        run = ten_episodes.train(folders, env, actions, 1, f"{scripts[actions]} --laptop --mask-source sam")
         records[actions] = collect.describe(run)
     return records
 

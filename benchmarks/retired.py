@@ -17,6 +17,8 @@ ZOOM = 2
 ADDED = {"--predict-mask": "1", "--latent-dim": "512", "--latent-tanh": "", "--fdm-reduction": "2"}
 NOT_SETTINGS = ("--env", "--quick", "--data-dir", "--stages", "--seed", "--variant", "--lam-updates")
 EVALUATION, TUNING = "laptop", "60k"  # the record's names of the two datasets
+POLICY = "--policy-mask --pretrain-encoder --censored-loss --clip-steps 1 --policy-shift 1"
+POLICY += " --policy-batch-size 96 --policy-updates 9000"
 
 
 def write_video(path: Path, frames: list[np.ndarray]) -> None:

@@ -14,7 +14,8 @@ from tqdm import tqdm
 
 from common import evaluation
 from common.cli import UserError
-from common.data import NO_LABELS, Batch, Batches, Dataset, ahead, random_rows
+from common.data import NO_LABELS, Batch, Batches, Dataset, ahead, open_split, random_rows
+from common.tasks import TASKS, is_meta_world
 
 OFFSETS = (-3, -1, 0, 1, 2, 4)  # of the latent actions that the decoder sees: a torque shows in the steps after it
 NEARBY = (0, -8, -4, -2, -1, 1, 2, 4, 8)  # of the actions that --pretrain-encoder predicts from a frame
@@ -38,10 +39,26 @@ def check(args: Any, is_used: bool, switch: str) -> None:
     if not is_used and (args.crop or args.policy_batch_size or args.history != evaluation.HISTORY):
         neutral = f"--no-crop --history {evaluation.HISTORY} --policy-batch-size None"
         raise UserError(f"--crop, --history and --policy-batch-size need {switch}; without it, give {neutral}")
-    if not is_used and not getattr(args, "laptop", False) and clip_flags(args) != (CLIP_STEPS, 0):
+    if is_used or getattr(args, "laptop", False):  # the preset sets the flags below
+        return
+    if clip_flags(args) != (CLIP_STEPS, 0):
         raise UserError(f"--clip-steps and --policy-shift need {switch}")
-    if not is_used and (getattr(args, "policy_mask", False) or getattr(args, "pretrain_encoder", False)):
+    if getattr(args, "policy_mask", False) or getattr(args, "pretrain_encoder", False):
         raise UserError(f"--policy-mask and --pretrain-encoder need {switch}")
+
+
+def open_train_split(args: Any, fields: Iterable[str]) -> Dataset:
+    """The train split. UserError if `fields` or the policy need masks, and it has none.
+
+    Where --policy-mask is part of the preset, it is switched off in `args` instead.
+    """
+    is_preset = args.laptop and args.env in TASKS and not is_meta_world(args.env)
+    needs_masks = args.crop or (args.policy_mask and not is_preset)
+    dataset = open_split(args, "train", [*fields, "masks"] if needs_masks else fields)
+    if args.policy_mask and not dataset.has_masks:
+        print(f"{dataset.folder} has no {args.mask_source} masks, so this run has --no-policy-mask")
+        args.policy_mask = False
+    return dataset
 
 
 class Latents:

@@ -75,6 +75,7 @@ MOVED = {
     "benchmarks.figures:draw_curves": "benchmarks.retired",
     "benchmarks.figures:draw_left_out": "benchmarks.retired",
     "benchmarks.figures:select": "benchmarks.retired",
+    "benchmarks.policy:POLICY": "benchmarks.retired",
     "benchmarks.robustness:ENLARGED": "benchmarks.changes",
     "benchmarks.robustness:write_video": "benchmarks.retired",
     "common.data:MOST_FILES": "compat.retired",
