@@ -5,8 +5,8 @@ INSTALLED := .venv/installed
 SEED ?= 1
 # The quick start is --laptop with fewer videos, labels and updates.
 START := --env cheetah-run --data-dir data/quickstart
-SHORTER := --laptop --num-labels 2000 --latent-dim 256 --probe-size 256 --lam-updates 600 --decoder-updates 1500
-SHORTER += --policy-updates 1500 --eval-episodes 10 --eval-steps 500 --eval-envs 2
+SHORTER := --laptop --num-labels 2000 --latent-dim 256 --probe-size 640 --lam-updates 500 --decoder-updates 1500
+SHORTER += --policy-updates 1500 --eval-episodes 16 --eval-steps 300 --eval-envs 2
 # Its masks. sam: of the shipped segmenter, which was distilled from SAM 2.1; gt: the simulator's.
 MASKS ?= sam
 RUN = $(START) $(SHORTER) --mask-source $(MASKS) --variant start-$(MASKS) --seed $(SEED)
@@ -41,20 +41,20 @@ $(INSTALLED): requirements.txt requirements-sam.txt
 # The minutes are estimates for two idle cores; benchmarks/results/quickstart_cpu.json has a measurement.
 quickstart: $(INSTALLED)
 	@printf '\n[1/4] Rendering cheetah-run with moving backgrounds (about 2 minutes)\n'
-	$(BIN)/python make_dataset.py $(START) --laptop --seed 1 --episode-length 500 --shard-transitions 2000 \
-	    --train-transitions 24000 --test-transitions 4000
+	$(BIN)/python make_dataset.py $(START) --laptop --seed 2 --episode-length 500 --shard-transitions 2000 \
+	    --train-transitions 22000 --test-transitions 2000
 ifeq ($(MASKS),sam)
 	@printf '\n[2/4] Masking all frames with the shipped segmenter, a student of SAM 2.1 (about a minute)\n'
 	$(BIN)/python make_masks.py $(START) --student pretrained/cheetah-segmenter.pt
 else
 	@printf '\n[2/4] Taking the masks of the simulator\n'
 endif
-	@printf '\n[3/4] Training MaskLAM, and beside it LAPO, which writes to $(LAPO_LOG) (about 7 minutes)\n'
+	@printf '\n[3/4] Training MaskLAM, and beside it LAPO, which writes to $(LAPO_LOG) (about 6 minutes)\n'
 	@$(MAKE) --no-print-directory --jobs 2 quickstart-lapo quickstart-masklam
 	@printf '\n[4/4] Comparing the two (seconds). Lower is better for NMSE and the background share\n'
 	$(BIN)/python make_figures.py --compare $(LAPO_RUN) $(MASKLAM_RUN)
 	$(BIN)/python -m benchmarks.animation $(LAPO_RUN) --others $(MASKLAM_RUN) --titles LAPO MaskLAM \
-	    --side-by-side --episodes 1 --steps 500 --output $(VIDEO)
+	    --side-by-side --episodes 1 --steps 300 --output $(VIDEO)
 	@printf '\nOpen %s for both cheetahs, %s for the masks, and %s for the predicted frames\n' \
 	    $(VIDEO) $(MASKS_FIGURE) $(MASKLAM_RUN)/world_model.png
 
