@@ -54,7 +54,7 @@ endif
 	@printf '\n[4/4] Comparing the two (seconds). Lower is better for NMSE and the background share\n'
 	$(BIN)/python make_figures.py --compare $(LAPO_RUN) $(MASKLAM_RUN)
 	$(BIN)/python -m benchmarks.animation $(LAPO_RUN) --others $(MASKLAM_RUN) --titles LAPO MaskLAM \
-	    --side-by-side --episodes 1 --steps 300 --output $(VIDEO)
+	    --side-by-side --typical --episodes 1 --steps 300 --output $(VIDEO)
 	@printf '\nOpen %s for both cheetahs, %s for the masks, and %s for the predicted frames\n' \
 	    $(VIDEO) $(MASKS_FIGURE) $(MASKLAM_RUN)/world_model.png
 

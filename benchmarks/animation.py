@@ -39,6 +39,8 @@ class Args:
     """the runs beside each other, with the return so far of their first episode in the title"""
     milliseconds: int = 120
     """for each frame of a GIF"""
+    typical: bool = False
+    """not the first evaluation episodes, but those whose recorded returns are closest to each run's median"""
 
 
 def play(run: Controller, env: gymnasium.Env, render: str, seed: int, steps: int) -> tuple[np.ndarray, np.ndarray]:
@@ -60,13 +62,28 @@ def play(run: Controller, env: gymnasium.Env, render: str, seed: int, steps: int
     return np.stack(frames), rewards.cumsum()
 
 
+def chosen_episodes(args: Args) -> list[int]:
+    """The numbers of the evaluation episodes that all runs play."""
+    if not args.typical:
+        return list(range(args.episodes))
+    distances = []
+    for folder in (args.run, *args.others):
+        result = read_json(folder / "result.json")
+        policies = [name for name in result if name.startswith("policy-") and result[name].get("returns")]
+        returns = result[max(policies, key=lambda name: (len(name), name))]["returns"] if policies else []
+        if len(returns) < args.episodes:
+            raise UserError(f"--typical: {folder} has the returns of {len(returns)} episodes, not {args.episodes}")
+        distances.append(np.abs(returns - np.median(returns)))
+    return np.argsort([sum(episode) for episode in zip(*distances)], kind="stable")[: args.episodes].tolist()
+
+
 def draw_row(folder: Path, title: str, args: Args) -> np.ndarray:
     """A run's episodes side by side below a title, uint8 (T, H, W, 3)."""
     stride = STRIDE if args.output.suffix == ".gif" else 2
     controller = Controller(folder)
     run_args = read_json(folder / "result.json")["args"]
     render = "distractor" if run_args["distractors"] else "clean"
-    seeds = [episode_seed(episode, run_args.get("eval_seed", 0)) for episode in range(args.episodes)]
+    seeds = [episode_seed(episode, run_args.get("eval_seed", 0)) for episode in chosen_episodes(args)]
     with contextlib.closing(make_test_env(controller.meta, render, None, args.steps)) as env:
         episodes, returns = zip(*(play(controller, env, render, seed, args.steps) for seed in seeds))
     row = np.concatenate(episodes, axis=2)[::stride]

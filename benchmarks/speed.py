@@ -1,6 +1,6 @@
 """How fast this machine reads batches and trains each method: samples/s, as a record for benchmarks/results.
 
-    python -m benchmarks.speed --env cheetah-run --quick --data-dir data/start --out speed.json
+    python -m benchmarks.speed --env cheetah-run --quick --data-dir data/quickstart --out speed.json
 
 Training is the script's own stage 1, with the loading of its data. Flags that are not listed here go to the scripts,
 such as --batch-size 256. Cold reads need a dataset of several GB; this measures only the reader, on random frames:

@@ -20,7 +20,7 @@ import make_dataset
 import masklam
 from benchmarks import animation
 from common import cloning, device
-from common.cli import UserError, env_and_presets, read_json
+from common.cli import UserError, env_and_presets, read_json, write_json
 from common.data import Dataset
 from common.run import difference
 from trained.control import Controller
@@ -243,12 +243,26 @@ def test_bfloat16_needs_the_flag_and_the_processor(is_native, flag, data_dir, tm
         assert not torch.is_autocast_enabled("cpu")
 
 
+def test_the_typical_episode_is_near_each_runs_median(tmp_path):
+    results = {"a": {"policy-900": [0, 0, 0, 0, 0], "policy-2000": [5, 1, 4, 9, 8]}, "b": {"policy-1": [0, 6, 7, 9, 7]}}
+    for name, policies in results.items():
+        (tmp_path / name).mkdir()
+        write_json(tmp_path / name / "result.json", {key: {"returns": value} for key, value in policies.items()})
+    args = animation.Args(tmp_path / "a", 2, others=(tmp_path / "b",), typical=True)
+    assert animation.chosen_episodes(args) == [2, 4]
+    args.episodes = 6
+    with pytest.raises(UserError, match="returns of 5 episodes, not 6"):
+        animation.chosen_episodes(args)
+
+
 @pytest.mark.parametrize("script", ["lapo", "masklam", "laom_labels", "laof", "lapo_slots"])
 def test_the_preset_names_its_runs_and_crops_only_the_control_suite(script):
     defaults = importlib.import_module(script).defaults
     args = defaults(*env_and_presets(["--laptop"], "cheetah-run"))
     assert args.decode_first and args.crop and difference(args, args) == "laptop"
-    assert not defaults("push", False, True).crop and not defaults("mine", False, True).crop
+    assert args.policy_mask and args.pretrain_encoder and args.censored_loss
+    for other in (defaults("push", False, True), defaults("mine", False, True)):
+        assert not (other.crop or other.policy_mask or other.pretrain_encoder or other.censored_loss)
 
 
 @pytest.mark.parametrize("env", ["cheetah-run", "push"])

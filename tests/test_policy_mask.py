@@ -1,6 +1,7 @@
 """--policy-mask, --pretrain-encoder and --censored-loss: the policy for the Control Suite's distractors."""
 
 import shutil
+from dataclasses import replace
 from unittest import mock
 
 import h5py
@@ -15,7 +16,7 @@ from tiny_runs import CLIPS, MASKED
 import masklam
 from benchmarks import nmse, policy, ten_episodes
 from common import cloning
-from common.cli import read_json, write_arrays, write_json
+from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset
 from common.installation import ROOT
 from common.masks import iou
@@ -149,6 +150,21 @@ def test_a_methods_run_acts_alike_on_a_video_and_frame_by_frame(scenes, tmp_path
     controller = Controller(run_dir, "cpu")
     actions = TrainedRun(run_dir, "cpu").actions(frames)
     np.testing.assert_allclose([controller(frame) for frame in frames], actions, atol=1e-3)
+
+
+def test_commands_from_before_the_preset_had_a_policy_mask_need_no_masks(tmp_path, capsys):
+    folder = (planted.write(tmp_path, train=2, test=2) / "planted").rename(tmp_path / "cheetah-run")
+    for path in folder.glob("*/*.h5"):
+        with h5py.File(path, "r+") as file:
+            del file["video/mask"]
+    preset = replace(masklam.defaults("cheetah-run", False, True), data_dir=tmp_path)
+    cloning.check(replace(preset, crop=False, history=3, policy_batch_size=None), False, "--decode-first")
+    for needing in (preset, replace(preset, crop=False, laptop=False)):
+        with pytest.raises(UserError, match="has no gt masks"):
+            cloning.open_train_split(needing, ["frames"])
+    preset.crop = False
+    cloning.open_train_split(preset, ["frames"])
+    assert not preset.policy_mask and "--no-policy-mask" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("is_censored", [False, True])

@@ -25,8 +25,8 @@ from segmentation.student import Student, save_student
 from trained import inference
 from trained.inference import TrainedRun
 
-DATA = Path("data/start/cheetah-run")
-RUN = Path("runs/masklam/cheetah-run/quickstart-sam/seed1")
+DATA = Path("data/quickstart/cheetah-run")
+RUN = Path("runs/masklam/cheetah-run/start-sam/seed1")
 FLAGS = f"--data-dir {DATA.parent} --lam-updates 2 --policy-updates 2 --decoder-updates 2 --device cpu --no-compile"
 FLAGS += " --probe-size 4"
 FRAMES = planted.episode(np.random.default_rng(0), 4, 32, plain=False)["video/observation"]
