@@ -53,7 +53,8 @@ TIMED_STEPS = 5
 # With noise the demonstrator stumbles, and shows how to recover. Correlated noise moves the joints farther.
 LAPTOP_NOISE: dict[str, Any] = {"action_noise": 0.2, "noise_correlation": 0.0}
 CHEETAH_NOISE: dict[str, Any] = {"action_noise": 0.15, "noise_correlation": 0.8}
-LAPTOP_TRANSITIONS, CHEETAH_TRANSITIONS = 200_000, 400_000
+CONTROL_SUITE_TRANSITIONS = 120_000
+LAPTOP_TRANSITIONS, CHEETAH_TRANSITIONS = 200_000, 400_000  # of earlier releases, whose datasets resume with them
 # Meta-World renders three times as slowly, and its objects need the paper's 128 pixels.
 LAPTOP_DMW: dict[str, Any] = {"train_transitions": 30_000, "test_transitions": 6400, "shard_transitions": 2000}
 LAPTOP_DMW |= {"episode_length": 200, "quality": "draft", "image_size": 128, "action_noise": 0.0}
@@ -127,7 +128,7 @@ def laptop_defaults(env: str) -> Args:
     """Those of --laptop, without LAPTOP_DMW."""
     return replace(
         defaults(env, quick=True),
-        train_transitions=CHEETAH_TRANSITIONS if env == "cheetah-run" else LAPTOP_TRANSITIONS,
+        train_transitions=CONTROL_SUITE_TRANSITIONS,
         test_transitions=10_000,
         shard_transitions=5000,
         episode_length=get_task(env).max_steps,
@@ -184,12 +185,14 @@ def keep_noise(args: Args) -> Args:
 
 
 def keep_size(args: Args) -> Args:
-    """The arguments; but a --laptop dataset that was begun with the preset's values of other tasks keeps them."""
+    """The arguments; but a --laptop dataset that was begun with an earlier release's sizes keeps them."""
     meta = args.data_dir / args.env / "meta.json"
     if not (args.laptop and meta.exists()):
         return args
     begun, preset = read_json(meta), vars(defaults(args.env, False, laptop=True))
-    earlier = vars(replace(laptop_defaults(args.env), train_transitions=LAPTOP_TRANSITIONS))
+    was_doubled = args.env == "cheetah-run" and begun.get("train_transitions") == CHEETAH_TRANSITIONS
+    size = CHEETAH_TRANSITIONS if was_doubled else LAPTOP_TRANSITIONS
+    earlier = vars(replace(laptop_defaults(args.env), train_transitions=size))
     unset = [
         name for name, value in preset.items() if getattr(args, name) == value and name not in given_fields(sys.argv)
     ]

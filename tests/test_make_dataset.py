@@ -230,10 +230,11 @@ def test_a_laptop_cheetah_resumes_with_the_noise_that_it_began_with(tmp_path, mo
         make_dataset.main(replace(args, noise_correlation=0.5))
 
 
-def test_a_laptop_cheetah_resumes_with_the_size_that_it_began_with(tmp_path, monkeypatch, capsys):
+@pytest.mark.parametrize("earlier", ["LAPTOP_TRANSITIONS", "CHEETAH_TRANSITIONS"])
+def test_a_laptop_cheetah_resumes_with_the_size_that_it_began_with(tmp_path, monkeypatch, capsys, earlier):
     monkeypatch.setattr(make_dataset, "in_processes", lambda work, jobs, *_: [work(*job) for job in jobs])
-    monkeypatch.setattr(make_dataset, "LAPTOP_TRANSITIONS", 5)
-    monkeypatch.setattr(make_dataset, "CHEETAH_TRANSITIONS", 10)
+    monkeypatch.setattr(make_dataset, earlier, 5)
+    monkeypatch.setattr(make_dataset, "CONTROL_SUITE_TRANSITIONS", 10)
     sizes = {"test_transitions": 5, "episode_length": 5, "num_videos": 1, "image_size": 16}
     args = replace(make_dataset.defaults("cheetah-run", False, laptop=True), data_dir=tmp_path, **sizes)
     assert args.train_transitions == 10
