@@ -1,6 +1,7 @@
 """Tables and figures of the paper from finished runs, beside the paper's own numbers.
 
     python make_figures.py                          # reads runs/, writes figures/index.md and what it shows
+    python make_figures.py --laptop                 # of reproduce.py --laptop, with the table of the paper's claims
     python make_figures.py --compare runs/lapo/cheetah-run/quick/seed1 runs/masklam/cheetah-run/quick/seed1
 
 Runs of your own scripts and settings become rows and lines beside the paper's. What the paper's runs have not stands in
@@ -18,11 +19,12 @@ import pandas as pd
 import tyro
 
 from common import pictures
-from common.arguments import convert_paths
+from common.arguments import PRESETS, convert_paths
 from common.cli import UserError, start_script
 from common.installation import require_extra
+from reports import claims, overnight
 from reports.model_figures import strips, umap_plots
-from reports.page import Page, escape_markdown
+from reports.page import Page, escape_markdown, escape_table
 from reports.paper import SEEDS
 from reports.plots import ablation_bars, line_plots
 from reports.runs import KNOWN, SWEEPS, read_runs, unfold, with_labels, with_lam_labels, with_settings, without_shared
@@ -45,6 +47,8 @@ class Args:
     """only the runs that were made with --quick"""
     seeds: int = SEEDS
     """table cells with fewer seeds say how many they have"""
+    laptop: bool = False
+    """only runs with --laptop, by default those in runs/overnight; figures/laptop/index.md opens with the claims"""
 
 
 def make_page(page: Page, runs: pd.DataFrame, args: Args) -> None:
@@ -83,16 +87,21 @@ def main(args: Args) -> None:
         print(compare(args.compare))
         return
     require_extra("figures", "jinja2", "umap")
+    if args.laptop and args.runs_dir == Args.runs_dir:
+        args.runs_dir = overnight.RUNS_DIR
     selected = read_runs(args.runs_dir)
-    if args.quick:
-        selected = selected[selected.quick]
+    for preset in (preset for preset in PRESETS if getattr(args, preset)):
+        selected = selected[selected[preset]]
         if selected.empty:
-            raise UserError(f"{args.runs_dir} has no finished runs that were made with --quick")
-    for quick, runs in selected.groupby("quick"):
-        runs, about = without_shared(runs)
-        page = Page(args.out / "quick" if quick else args.out, about, args.seeds)
+            raise UserError(f"{args.runs_dir} has no finished runs that were made with --{preset}")
+    for quick, of_scale in selected.groupby("quick"):
+        runs, about = without_shared(of_scale)
+        page = Page(args.out / ("quick" if quick else "laptop" if args.laptop else ""), about, args.seeds)
         with pictures.plt.rc_context({"text.parse_math": False}):  # a $ in a name starts no formula
             make_page(page, with_labels(runs), args)
+        if args.laptop:
+            table = escape_table(claims.table(of_scale), escape_markdown).to_markdown(index=False)
+            page.sections.insert(0, f"## The paper's claims\n\n{claims.LEGEND}\n{table}\n")
         title = escape_markdown(f"Runs in {args.runs_dir}{about}")
         page.write("index.md", "\n".join([f"# {title}\n", LEGEND, *page.sections]))
         print(page.folder / "index.md")

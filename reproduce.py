@@ -3,6 +3,7 @@
     python reproduce.py main-table --env cheetah-run                 # prints a command a line
     python reproduce.py main-table --env cheetah-run --jobs 4        # runs four at a time, one per GPU
     python reproduce.py all --slurm partition=gpu time=48:00:00      # submits them as job arrays
+    python reproduce.py all --laptop                                 # runs them at a laptop's size, on all cores
     python make_figures.py                                           # tables and figures of what is there
 
 Data sets and masks that are missing are made first. Finished runs end at once and stopped ones go on, so repeat the
@@ -20,23 +21,24 @@ import subprocess
 import sys
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Literal
 
 import torch
 import tyro
 
-from common.advice import dataset_gigabytes
-from common.arguments import convert_paths, with_switches
+from common.advice import dataset_gigabytes, duration
+from common.arguments import PRESETS, convert_paths, with_switches
 from common.cli import UserError, read_json, start_script
 from common.data import Dataset
 from common.installation import python_command, require_extra
 from common.run.saved_script import NOTICE, USE_SAVED_SCRIPT
 from common.system import cpu_count
 from common.tasks import TASKS
+from reports import overnight
 from reports.flags import check_flags, flags_for
-from reports.paper import ABLATIONS, DCS, DMW, EXTRA_METHODS, METHODS
+from reports.paper import ABLATIONS, DCS, DMW, EXTRA_METHODS, METHODS, SEEDS
 from reports.runs import read_runs
 from reports.summary import summary
 
@@ -51,8 +53,8 @@ class Args:
     """tasks; none: those of the paper's experiment"""
     methods: list[str] = field(default_factory=list)
     """rows such as LAPO MaskLAM@SAM-distilled BC IDM, or your own scripts; for main-table, clean and label-budget"""
-    seeds: int = 3
-    """seeds 1 to this one"""
+    seeds: int | None = None
+    """seeds 1 to this one; None: 3, but with --laptop only on two tasks of main-table, and else 1"""
     quick: bool = False
     """small networks, short schedules and little data, for a CPU"""
     backgrounds: str = "davis"
@@ -71,6 +73,8 @@ class Args:
     """print a table of the tasks' finished runs in --runs-dir; with --jobs, after running the commands"""
     trackers: int = 1
     """with --slurm: jobs, a GPU each, that share SAM's tracking of a render; --jobs alone starts one per GPU"""
+    laptop: bool = False
+    """the scripts' --laptop on small datasets, in data/overnight and runs/overnight; it runs them, one for each core"""
 
 
 @dataclass
@@ -123,8 +127,8 @@ def sam_masks(folder: Path, distilled: bool) -> str:
     return f"sam-{kind}" if distilled or made else "sam"
 
 
-def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
-    """The commands of all runs, by task and name. further: flags for the method scripts."""
+def planned_runs(args: Args) -> list[tuple[str, str, int]]:
+    """The task, script with flags, and seed of each run of the chosen experiments."""
     if args.methods and args.experiment not in ("main-table", "clean", "label-budget"):
         raise UserError(f"--methods is for main-table, clean and label-budget; {args.experiment} has its own")
     rows = METHODS | EXTRA_METHODS
@@ -132,26 +136,41 @@ def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
     if missing := [name for name in args.methods if name not in built_in and not Path(f"{name}.py").exists()]:
         raise UserError(f"--methods: there is no {missing[0]}.py; the built-in rows are {', '.join(rows)}")
     methods = [rows.get(name, f"{name}.py") for name in args.methods or METHODS]
-    if args.quick:
+    if args.quick or args.laptop:
         methods = [method.removesuffix(" --policy-scale 32") for method in methods]
+
+    def table(env: str) -> dict[str, tuple[list[str], list[str]]]:
+        if args.laptop:
+            return overnight.experiments(methods if args.methods else [], env)
+        return experiments(methods, args.quick)
+
+    planned = []
+    for name, (envs, _) in table(DCS[0]).items():
+        for env in (args.env or envs) if args.experiment in (name, "all") else []:
+            usual = overnight.seeds(name, env) if args.laptop else SEEDS
+            seeds = range(1, 1 + (usual if args.seeds is None else args.seeds))
+            planned += itertools.product([env], table(env)[name][1], seeds)
+    return planned
+
+
+def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
+    """The commands of all runs, by task and name. further: flags for the method scripts."""
     by_task: dict[str, dict[str, str]] = {}
-    table = experiments(methods, args.quick)
-    chosen = list(table.values()) if args.experiment == "all" else [table[args.experiment]]
-    scripts = sorted({run.split()[0] for _, runs in chosen for run in runs})
+    planned = planned_runs(args)
+    scripts = sorted({run.split()[0] for _, run, _ in planned})
     check_flags(scripts, further)
     passed_on = {}
     for script in scripts:
         passed_on[script], left_out = flags_for(script, scripts, further)
         if left_out:
             print(f"{script} runs without {', '.join(left_out)}, which it does not have", file=sys.stderr)
-    for envs, runs in chosen:
-        for env, run, seed in itertools.product(args.env or envs, runs, range(1, args.seeds + 1)):
-            script, *flags = run.split()
-            if flags[:1] == ["--mask-source"]:
-                flags[1] = sam_masks(args.data_dir / env, distilled=flags[1] == "sam-distilled")
-            command = python(script, env, args, "--seed", str(seed), *flags, *passed_on[script])
-            name = re.sub(r" --(num-labels|stages)( \w+)+", "", f"{run} --env {env} --seed {seed}")
-            by_task.setdefault(env, {}).setdefault(name.replace(" --", "_").replace(" ", "="), command)
+    for env, run, seed in planned:
+        script, *flags = run.split()
+        if flags[:1] == ["--mask-source"]:
+            flags[1] = sam_masks(args.data_dir / env, distilled=flags[1] == "sam-distilled")
+        command = python(script, env, args, "--seed", str(seed), *flags, *passed_on[script])
+        name = re.sub(r" --(num-labels|stages)( \w+)+", "", f"{run} --env {env} --seed {seed}")
+        by_task.setdefault(env, {}).setdefault(name.replace(" --", "_").replace(" ", "="), command)
     return by_task
 
 
@@ -182,7 +201,10 @@ def data_steps(args: Args, env: str, runs: dict[str, str]) -> tuple[dict[str, St
     steps, dataset = {}, ""
     if not is_there(args, env):
         dataset = f"data_{env}"
-        words = [*(["--quick"] if args.quick else []), "--backgrounds", args.backgrounds]
+        words = ["--quick"] if args.quick else []
+        if args.laptop:
+            words = overnight.dataset_flags(env, needs_clean="clean" in map(render_of, runs.values()))
+        words += ["--backgrounds", args.backgrounds]
         steps[dataset] = Step({dataset: python("make_dataset.py", env, args, *words)})
     needs = dict.fromkeys(runs, dataset)
     for source, distilled in (("sam", False), ("sam-distilled", True)):
@@ -192,7 +214,7 @@ def data_steps(args: Args, env: str, runs: dict[str, str]) -> tuple[dict[str, St
             if not users or is_there(args, env, masks := sam_masks(args.data_dir / env, distilled), render):
                 continue
             flags = render_flags(args.data_dir / env / f"{masks}.json", [runs[name] for name in users])
-            words = ["--distill"] if distilled else []
+            words = (overnight.mask_flags(env) if args.laptop else ["--distill"]) if distilled else []
             words += ["--name", masks] if masks != "sam" else []
             step = f"masks_{env}_{masks}_{render if flags else 'both'}"
             command = python("make_masks.py", env, args, *words, *flags)
@@ -225,7 +247,7 @@ def check_disk(args: Args, envs: list[str]) -> None:
     needed = 0.0
     for env in envs:
         written = sum(path.stat().st_size for path in args.data_dir.glob(f"{env}/*/[0-9]*.h5")) / 1e9
-        needed += max(0, dataset_gigabytes(env, args.quick) - written)
+        needed += max(0, (overnight.gigabytes(env) if args.laptop else dataset_gigabytes(env, args.quick)) - written)
     folder = args.data_dir.resolve()
     free = shutil.disk_usage(next(path for path in (folder, *folder.parents) if path.exists())).free / 1e9
     if needed > free:
@@ -233,6 +255,17 @@ def check_disk(args: Args, envs: list[str]) -> None:
             f"{args.data_dir}: the missing datasets need {needed:,.1f} GB, {free:,.1f} GB are free; "
             "make room, take another --data-dir, or choose fewer tasks with --env"
         )
+
+
+def print_cost(args: Args, by_task: dict[str, dict[str, str]]) -> None:
+    """What the plan of --laptop takes; to stderr, so that its commands can be piped."""
+    data, groups = plan(args, by_task)
+    minutes = sum(overnight.core_minutes(each) for step in (*data.values(), *groups) for each in step.commands.values())
+    runs = sum(map(len, by_task.values()))
+    cores = min(args.jobs or cpu_count(), runs) or 1
+    gigabytes = sum(overnight.gigabytes(env) for env in by_task if f"data_{env}" in data)
+    time = f"about {duration(60 * minutes / cores)} on {cores} core{'s' * (cores > 1)}, less if some have finished"
+    print(f"Runs: {runs}. Time: {time}. Datasets to make: {gigabytes:.1f} GB.", file=sys.stderr, flush=True)
 
 
 def visible_gpus() -> list[str]:
@@ -254,6 +287,8 @@ def run_here(commands: dict[str, str], at_once: int, logs: Path) -> int:
     # Threads that wait in a loop for their turn would take the cores from the other commands.
     usual = {"OMP_WAIT_POLICY": "passive", "OMP_NUM_THREADS": str(max(1, cpu_count() // at_once))}
 
+    ended_so_far = itertools.count(1)
+
     def execute(name: str) -> bool:
         log = logs / f"{name.replace('/', '_')}.log"
         environment = os.environ | usual | {"CUDA_VISIBLE_DEVICES": free.popleft(), USE_SAVED_SCRIPT: "1"}
@@ -263,7 +298,8 @@ def run_here(commands: dict[str, str], at_once: int, logs: Path) -> int:
             file.seek(start)
             notices = "".join(line for line in file if line.startswith(NOTICE))
         free.append(environment["CUDA_VISIBLE_DEVICES"])
-        print(f"{notices}{'FAILED' if ended.returncode else 'done'}: {log}", flush=True)
+        progress = f" ({next(ended_so_far)} of {len(commands)})" if len(commands) > 1 else ""
+        print(f"{notices}{'FAILED' if ended.returncode else 'done'}{progress}: {log}", flush=True)
         return ended.returncode == 0
 
     with ThreadPoolExecutor(at_once) as pool:
@@ -307,7 +343,8 @@ def submit(commands: list[str], args: Args, logs: Path, after: str = "", needs: 
     after: arrays that must have ended, joined by colons.
     needs: the array that must have succeeded, or this one is cancelled.
     """
-    options = ["gpus-per-node=1", "cpus-per-task=16", "mem=64G", "time=24:00:00", *args.slurm]
+    options = ["cpus-per-task=2", "mem=8G"] if args.laptop else ["gpus-per-node=1", "cpus-per-task=16", "mem=64G"]
+    options += ["time=24:00:00", *args.slurm]
     options += [f"array=0-{len(commands) - 1}" + (f"%{args.jobs}" if args.jobs else "")]
     options += ["requeue", "signal=B:USR1@60", f"output={logs}/slurm-%A_%a.log", "open-mode=append"]
     if conditions := [f"{kind}:{array}" for kind, array in (("afterany", after), ("afterok", needs)) if array]:
@@ -360,8 +397,22 @@ def print_table(args: Args) -> None:
     print(f"\n{summary(runs)}")
 
 
+def laptop_defaults(args: Args) -> Args:
+    """The arguments with the folders of --laptop, and with a job for each core unless they only ask for a table."""
+    if args.quick:
+        raise UserError("--laptop and --quick are two presets; take one")
+    return replace(
+        args,
+        experiment="main-table" if args.methods and args.experiment == "all" else args.experiment,
+        data_dir=overnight.DATA_DIR if args.data_dir == Args.data_dir else args.data_dir,
+        runs_dir=overnight.RUNS_DIR if args.runs_dir == Args.runs_dir else args.runs_dir,
+        jobs=args.jobs or (cpu_count() if args.slurm is None and not args.table else 0),
+    )
+
+
 def main(args: Args, further: list[str]) -> None:
     convert_paths(args)
+    args = laptop_defaults(args) if args.laptop else args
     if args.table and not args.dry_run:
         require_extra("figures", "tabulate")
         if args.slurm is not None:
@@ -371,9 +422,11 @@ def main(args: Args, further: list[str]) -> None:
             return
     if not 1 <= args.trackers <= MAX_ARRAY_SIZE:
         raise UserError(f"--trackers {args.trackers}: give 1 to {MAX_ARRAY_SIZE}")
-    further += ["--quick"] if args.quick else []
+    further += [f"--{preset}" for preset in PRESETS if getattr(args, preset)]
     further += [] if args.runs_dir == Args.runs_dir else ["--runs-dir", str(args.runs_dir)]
     by_task = run_commands(args, further)
+    if args.laptop:
+        print_cost(args, by_task)
     if args.dry_run or (not args.jobs and args.slurm is None):
         commands = [data_command(args, env, runs) for env, runs in by_task.items()]
         commands += [command for runs in by_task.values() for command in runs.values()]
@@ -390,6 +443,9 @@ def main(args: Args, further: list[str]) -> None:
     run_plan(data, groups, args.jobs, logs)
     if args.table:
         print_table(args)
+    if args.laptop:
+        folder = [] if args.runs_dir == overnight.RUNS_DIR else ["--runs-dir", str(args.runs_dir)]
+        print(f"For the claims, tables and figures: {python_command('make_figures.py', '--laptop', *folder)}")
 
 
 if __name__ == "__main__":

@@ -24,15 +24,12 @@ from common import evaluation
 from common.cli import UserError, read_json, start_script, write_json
 from common.data import open_split
 from common.system import cpu_count
+from reports import overnight
 from reports.paper import DCS, DMW, PAPER
 from trained.loading import load_run
 
-# The recipe was tuned on test splits of seed 7.
-DATA = "make_dataset.py --laptop --backgrounds davis --seed 2 --workers 1"
-CONTROL_SUITE = (
-    "--num-videos 4 --camera-scale 0.1 --color-scale 0.1 --action-noise 0 --expert laom --train-transitions 50000"
-)
-META_WORLD = "--num-videos 0 --train-transitions 16000"
+DATA = f"make_dataset.py {overnight.DATA} --backgrounds davis --workers 1"
+CONTROL_SUITE, META_WORLD = overnight.CONTROL_SUITE, overnight.META_WORLD
 STAGE_1 = "--laptop --stages lam"
 PLAY_FLAGS = "--lam-updates 3500"  # play has far more poses than a task
 METHODS = {"masklam": "masklam.py --mask-source sam", "lapo": "lapo.py"}

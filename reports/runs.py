@@ -16,6 +16,7 @@ from common.run import dead_stages, read_metrics
 from common.run.begun import split_difference
 from common.run.own_modules import modules_of, parse
 from common.run.saved_script import code_of, flags_of, is_released
+from reports.overnight import BUDGETS, suite_of
 from reports.paper import ABLATIONS, METHODS, SUITES
 
 METRICS = {  # name in result.json: in tables
@@ -26,6 +27,7 @@ METRICS = {  # name in result.json: in tables
     "agent_share": "agent share",
 }
 SWEEPS = ["latent-dim", "occlusion", "mask-dilation"]
+RECIPE = {"laptop", "no-idm-mask"}  # notes that the points of a sweep may have
 DISTILLED = "mask-source=distilled SAM"  # mask names have no spaces, so no flag gives this setting
 
 
@@ -74,11 +76,13 @@ def read_run(folder: Path) -> dict[str, Any]:
     if "input-mask" in settings:  # which implies these
         settings -= {"no-loss-mask", "no-mask-channel"}
     known = frozenset(setting for setting in settings if setting.partition("=")[0] in KNOWN)
-    if settings - known:  # with flags of its own it is a row of the tables, not a point of a sweep
+    if settings - known - RECIPE:  # with flags of its own it is a row of the tables, not a point of a sweep
         known = frozenset(setting for setting in known if setting.partition("=")[0] not in SWEEPS)
     own, metrics = read_json(folder / "args.json"), read_metrics(folder)
     policies = {int(name.removeprefix("policy-")): value for name, value in result.items() if "policy-" in name}
     usual = 5000 if args["quick"] else 128_000
+    if args.get("laptop"):
+        usual = BUDGETS[suite_of(args["env"])][-1]
     labels = usual if usual in policies else max(policies, default=usual)
     masks = {name: value for name, value in own.items() if name.startswith("data.") and name.endswith(" masks")}
     data = {name: value for name, value in own.items() if name.startswith("data.") and name not in masks}
@@ -108,6 +112,7 @@ def read_run(folder: Path) -> dict[str, Any]:
         "render": "distractors" if args["distractors"] else "clean",
         "seed": args["seed"],
         "quick": args["quick"],
+        "laptop": args.get("laptop", False),
         "variant": args["variant"],
         **describe_code(folder / f"{result['script']}.py"),
         "dead": dead,

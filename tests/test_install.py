@@ -59,7 +59,7 @@ def site(tmp_path_factory) -> Path:
 
 def test_wheel_is_complete(site):
     product = [name for name in tracked_files() if not name.startswith(("tests/", "benchmarks/", "docs/"))]
-    needed = [name for name in product if name.endswith((".py", ".json", ".safetensors"))]
+    needed = [name for name in product if name.endswith((".py", ".json", ".safetensors", ".pt"))]
     assert "reports/paper_numbers.json" in needed
     assert not [name for name in needed if not (site / name).exists()]
 

@@ -1,0 +1,227 @@
+"""The paper's claims as comparisons of the runs of reproduce.py --laptop, and their verdicts. See docs/reproduce.md."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, replace
+from typing import Literal, NamedTuple
+
+import numpy as np
+import pandas as pd
+from scipy import stats
+
+from common.tasks import TASKS
+from reports.overnight import BUDGETS, CLEAN, ONE_PER_SUITE, SWEPT, UNMASKED_IDM, suite_of
+from reports.paper import DCS, DMW
+from reports.runs import DISTILLED, RECIPE, settings_of
+
+Verdict = Literal["holds", "does not hold", "undecided"]
+MATCHES = 1.2  # an NMSE matches another one up to this ratio
+SCORE_MARGIN = 0.05  # and a score up to this difference, relative to the expert
+LEGEND = f"""Ours is the geometric mean over tasks of a ratio of NMSE, or the mean of a difference of scores, with its
+95% interval. A claim holds if each interval lies on the side of its bound that the claim needs, and does not hold if
+one lies on the other side. To match is to have at most {MATCHES} times the NMSE.
+"""
+
+
+class Estimate(NamedTuple):
+    value: float
+    margin: float  # half the width of its 95% interval
+
+
+@dataclass(frozen=True)
+class Runs:
+    """The runs of one command. budget: the place of a label budget in BUDGETS; None: the NMSE counts, not a score."""
+
+    command: str
+    render: str = "distractors"
+    budget: int | None = None
+
+
+@dataclass(frozen=True)
+class Comparison:
+    """That the NMSE of `ours` over that of `other` is below `bound`; or that the scores' difference is above it."""
+
+    text: str
+    ours: Runs
+    other: Runs
+    envs: list[str]
+    bound: float = 1.0
+
+
+@dataclass(frozen=True)
+class Claim:
+    text: str
+    paper: str
+    comparisons: list[Comparison]
+
+
+GT, SAM, LAPO = Runs("masklam.py"), Runs("masklam.py --mask-source sam-distilled"), Runs("lapo.py")
+RIVALS = {"LAPO": LAPO, "LAOF": Runs("laof.py"), "LAPO-Slots": Runs("lapo_slots.py")}
+
+
+def ablation(flags: str = "") -> Runs:
+    return Runs(f"masklam.py {UNMASKED_IDM} {flags}".strip())
+
+
+def policies(text: str, ours: int, other: int, bound: float) -> Comparison:
+    return Comparison(text, replace(GT, budget=ours), replace(LAPO, budget=other), ONE_PER_SUITE, bound)
+
+
+FULL, NO_LOSS_MASK, INPUT_MASK = ablation(), ablation("--no-loss-mask"), ablation("--input-mask")
+NO_CHANNEL, ONE_STEP = ablation("--no-mask-channel"), ablation("--max-offset 1")
+CLAIMS = [
+    Claim(
+        "MaskLAM has the lowest NMSE of the label-free methods",
+        "0.23 against 0.51 to 0.66 on the Control Suite, 0.09 against 0.25 to 0.45 on Meta-World",
+        [Comparison(f"MaskLAM@SAM / {name}", SAM, rival, DCS + DMW) for name, rival in RIVALS.items()],
+    ),
+    Claim(
+        "MaskLAM matches LAOM-Labels",
+        "0.23 against 0.22, and 0.09 against 0.14",
+        [Comparison("MaskLAM@SAM / LAOM-Labels", SAM, Runs("laom_labels.py"), DCS + DMW, MATCHES)],
+    ),
+    Claim(
+        "SAM's masks are as good as the simulator's",
+        "0.233 against 0.206, and 0.090 against 0.088",
+        [Comparison("SAM / GT", SAM, GT, DCS + DMW, MATCHES)],
+    ),
+    Claim(
+        "Without distractors, masking costs nothing",
+        "0.205 against LAPO's 0.297, and 0.082 against 0.074",
+        [Comparison("MaskLAM / LAPO", replace(GT, render="clean"), replace(LAPO, render="clean"), CLEAN, MATCHES)],
+    ),
+    Claim(
+        "Better latent actions give better policies, from fewer labels",
+        "scores of 0.38 against LAPO's 0.08, and 0.84 against 0.64; near its peak from 2,000 labels on Meta-World",
+        [
+            policies("MaskLAM - LAPO, most labels", 2, 2, bound=0),
+            policies("MaskLAM with the middle budget - LAPO with most", 1, 2, bound=-SCORE_MARGIN),
+        ],
+    ),
+    Claim(
+        "64 dimensions with the masked loss match 256 without it",
+        "about equal",
+        [
+            Comparison(
+                "64 with / 256 without",
+                ablation("--latent-dim 64"),
+                ablation("--latent-dim 256 --no-loss-mask"),
+                SWEPT["dcs"],
+                MATCHES,
+            )
+        ],
+    ),
+    Claim(
+        "The error stays flat up to 75% occlusion",
+        "nearly flat",
+        [
+            Comparison(f"{share:.0%} / none", Runs(f"masklam.py --occlusion {share}"), GT, SWEPT["dcs"], MATCHES)
+            for share in (0.25, 0.5, 0.75)
+        ],
+    ),
+    Claim(
+        "Masks that are 3 pixels too large or small still beat the rivals",
+        "below all three from -3 to 3 pixels",
+        [
+            Comparison(f"{pixels:+} pixels / {name}", Runs(f"masklam.py --mask-dilation {pixels}"), rival, SWEPT["dmw"])
+            for pixels in (-3, 3)
+            for name, rival in RIVALS.items()
+        ],
+    ),
+    Claim(
+        "The loss mask matters most",
+        "without it the error more than doubles",
+        [
+            Comparison("all parts / no loss mask", FULL, NO_LOSS_MASK, ONE_PER_SUITE),
+            Comparison("no mask channel / no loss mask", NO_CHANNEL, NO_LOSS_MASK, ONE_PER_SUITE),
+            Comparison("k = 1 / no loss mask", ONE_STEP, NO_LOSS_MASK, ONE_PER_SUITE),
+        ],
+    ),
+    Claim("The mask channel helps", "a smaller gain", [Comparison("with / without", FULL, NO_CHANNEL, ONE_PER_SUITE)]),
+    Claim("A multi-step IDM helps", "a smaller gain", [Comparison("with / k = 1", FULL, ONE_STEP, ONE_PER_SUITE)]),
+    Claim(
+        "Input masking ties with loss masking",
+        "indistinguishable",
+        [
+            Comparison("input / loss", INPUT_MASK, FULL, ONE_PER_SUITE, MATCHES),
+            Comparison("loss / input", FULL, INPUT_MASK, ONE_PER_SUITE, MATCHES),
+        ],
+    ),
+]
+
+
+def select(runs: pd.DataFrame, wanted: Runs, env: str) -> pd.DataFrame:
+    """The seeds of a command on a task."""
+    script, settings = settings_of(wanted.command)
+    settings = frozenset(DISTILLED if setting == "mask-source=sam-distilled" else setting for setting in settings)
+    is_wanted = (runs.script == script) & runs.flags_given.map(settings.__eq__)
+    return runs[is_wanted & (runs.env == env) & (runs.render == wanted.render)]
+
+
+def seed_margin(runs: pd.DataFrame) -> float:
+    """Half the 95% interval of one run's log NMSE, pooled over all that have several seeds; NaN if none has."""
+    cells = np.log(runs.nmse).groupby([runs.flags_given.map(sorted).map(str), runs.env, runs.render])
+    freedom = (cells.count() - 1).clip(lower=0)
+    if not freedom.sum():
+        return math.nan
+    return stats.t.ppf(0.975, freedom.sum()) * math.sqrt((cells.var() * freedom).sum() / freedom.sum())
+
+
+def measure(runs: pd.DataFrame, wanted: Runs, env: str) -> Estimate | None:
+    """The log NMSE, or the score relative to the expert, as a mean over seeds; None without a run."""
+    seeds = select(runs, wanted, env)
+    if wanted.budget is None:
+        probed = seeds.dropna(subset="nmse")
+        values, margins = np.log(probed.nmse).tolist(), probed.seed_margin.tolist()
+    else:
+        labels = BUDGETS[suite_of(env)][wanted.budget]
+        score, expert = "success_rate" if env in DMW else "return", TASKS[env].expert_score
+        results = [policy for policies in seeds.policies for policy in policies if policy["labels"] == labels]
+        values = [policy[score] / expert for policy in results]
+        margins = [np.ptp(policy.get(f"{score}_ci95") or [math.nan]) / 2 / expert for policy in results]
+    return Estimate(np.mean(values), math.hypot(*margins) / len(values)) if values else None
+
+
+def judge(runs: pd.DataFrame, comparison: Comparison) -> tuple[str, Verdict]:
+    """A comparison's figure, and its verdict."""
+    pairs = [(measure(runs, comparison.ours, env), measure(runs, comparison.other, env)) for env in comparison.envs]
+    found = [(ours, other) for ours, other in pairs if ours and other]
+    if not found:
+        return "not run", "undecided"
+    mean = sum(ours.value - other.value for ours, other in found) / len(found)
+    margin = math.hypot(*(side.margin for pair in found for side in pair)) / len(found)
+    interval = np.array([mean - margin, mean, mean + margin])
+    is_score = comparison.ours.budget is not None
+    low, middle, high = interval if is_score else np.exp(interval)
+    figure = f"{middle:.2f} ({'no spread' if math.isnan(margin) else f'{low:.2f} to {high:.2f}'})"
+    if len(found) < len(pairs):
+        return f"{figure} on {len(found)} of {len(pairs)} tasks", "undecided"
+    if high < comparison.bound:
+        return figure, "does not hold" if is_score else "holds"
+    if low > comparison.bound:
+        return figure, "holds" if is_score else "does not hold"
+    return figure, "undecided"
+
+
+def table(runs: pd.DataFrame) -> pd.DataFrame:
+    """A row for each claim, from the rows of `read_runs`.
+
+    A run matches no comparison if it has a further flag that not all have, or other code or data than most.
+    """
+    shared = set.intersection(*map(set, runs.notes)) - RECIPE
+    ignored = shared | {"laptop", "dead", "collapsed"}  # a method that fails is a result
+    notes = [{note for note in notes if not note.startswith("labels=")} - ignored for notes in runs.notes]
+    runs = runs.assign(flags_given=[settings | more for settings, more in zip(runs.settings, notes)])
+    runs["seed_margin"] = runs.script.map({script: seed_margin(group) for script, group in runs.groupby("script")})
+    runs = runs[["script", "flags_given", "env", "render", "nmse", "seed_margin", "policies"]]
+    rows = []
+    for claim in CLAIMS:
+        figures, verdicts = zip(*(judge(runs, comparison) for comparison in claim.comparisons))
+        verdict = next(each for each in ("does not hold", "undecided", "holds") if each in verdicts)
+        ours = [
+            f"{each.text} {'<' if each.ours.budget is None else '>'} {each.bound:g}: {figure}"
+            for each, figure in zip(claim.comparisons, figures)
+        ]
+        rows.append({"claim": claim.text, "the paper": claim.paper, "ours": "; ".join(ours), "verdict": verdict})
+    return pd.DataFrame(rows)

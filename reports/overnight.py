@@ -1,0 +1,101 @@
+"""The paper's experiments at a laptop's size, for reproduce.py --laptop: datasets, runs, and what they cost."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from pathlib import Path
+
+from common.installation import ROOT
+from common.tasks import is_meta_world
+from reports.paper import ABLATIONS, DCS, DMW, EXTRA_METHODS, METHODS
+
+# Folders of their own, since the datasets that a method script makes for --laptop have easier distractors.
+DATA_DIR, RUNS_DIR = Path("data/overnight"), Path("runs/overnight")
+DATA = "--laptop --seed 2"  # the recipe was tuned on test splits of seed 7
+CONTROL_SUITE = (
+    "--num-videos 4 --camera-scale 0.1 --color-scale 0.1 --action-noise 0 --expert laom --train-transitions 50000"
+)
+META_WORLD = "--num-videos 0 --train-transitions 16000"
+SEGMENTER = ROOT / "pretrained" / "metaworld-segmenter.pt"
+
+ONE_PER_SUITE = ["cheetah-run", "push"]
+CLEAN = ["cheetah-run", "hopper-hop", "reach", "door-open"]
+SWEPT = {"dcs": ["cheetah-run", "hopper-hop"], "dmw": ["push", "door-open"]}
+REPEATED = ["cheetah-run", "door-open"]  # they have three seeds in the main table, which give the claims their spread
+BUDGETS = {"dcs": (2000, 5000, 20_000), "dmw": (250, 750, 2000)}
+# With --idm-mask the IDM sees no background, whatever the loss, so what tests the loss or the mask channel is without.
+UNMASKED_IDM = "--no-idm-mask"
+
+# Estimates for one core of a 2 GHz Xeon.
+DATA_MINUTES = {"dcs": 10, "dmw": 7}  # for each render
+MASK_MINUTES = {"dcs": 9, "dmw": 3}
+STAGE_1_MINUTES = 6
+SLOWER_STAGE_1 = {"laof.py": 12, "lapo_slots.py": 16, "baselines.bc": 0, "baselines.idm": 0}
+POLICY_MINUTES = {"dcs": 19, "dmw": 10}  # for each label budget
+GIGABYTES = {"dcs": 0.8, "dmw": 1.3}  # for each render
+
+
+def suite_of(env: str) -> str:
+    return "dmw" if is_meta_world(env) else "dcs"
+
+
+def experiments(methods: list[str], env: str) -> dict[str, tuple[list[str], list[str]]]:
+    """Default tasks of each experiment, and its runs on `env`. methods: their commands; none: the experiment's own.
+
+    Of experiments that share a run, the one that goes further with it comes first.
+    """
+    rows = {name: command.removesuffix(" --policy-scale 32") for name, command in (METHODS | EXTRA_METHODS).items()}
+    table = [rows["MaskLAM@SAM-distilled" if name == "MaskLAM@SAM" else name] for name in METHODS]
+    policies = [rows[name] for name in ("MaskLAM@GT", "LAPO", "BC", "IDM")]
+    budgets = " ".join(map(str, BUDGETS[suite_of(env)]))
+    losses = [f"masklam.py {UNMASKED_IDM}", f"masklam.py --no-loss-mask {UNMASKED_IDM}"]
+
+    def stage_1(runs: list[str]) -> list[str]:
+        return [run if run.startswith("baselines.") else f"{run} --stages lam" for run in runs]
+
+    def sweep(flag: str, *values: float) -> list[str]:
+        return stage_1(["masklam.py", *(f"masklam.py {flag} {value}" for value in values)])
+
+    return {
+        "label-budget": (ONE_PER_SUITE, [f"{run} --num-labels {budgets}" for run in methods or policies]),
+        "main-table": (DCS + DMW, stage_1(methods or table)),
+        "clean": (CLEAN, stage_1([f"{run} --no-distractors" for run in methods or policies[:2]])),
+        "latent-dim": (SWEPT["dcs"], stage_1([f"{run} --latent-dim {size}" for run in losses for size in (64, 256)])),
+        "occlusion": (SWEPT["dcs"], sweep("--occlusion", 0.25, 0.5, 0.75)),
+        "mask-dilation": (SWEPT["dmw"], sweep("--mask-dilation", -3, 3)),
+        "ablations": (ONE_PER_SUITE, stage_1([f"{run} {UNMASKED_IDM}" for run in ABLATIONS.values()])),
+    }
+
+
+def seeds(experiment: str, env: str) -> int:
+    return 3 if experiment == "main-table" and env in REPEATED else 1
+
+
+def dataset_flags(env: str, needs_clean: bool) -> list[str]:
+    """Of make_dataset.py. A dataset cannot get a render later, so the tasks of `clean` always have both."""
+    renders = ["--renders", "both"] if needs_clean or env in CLEAN else []
+    return [*DATA.split(), *(META_WORLD if is_meta_world(env) else CONTROL_SUITE).split(), *renders]
+
+
+def mask_flags(env: str) -> list[str]:
+    """Of make_masks.py. Meta-World's tasks have one robot, so they share the shipped student of SAM."""
+    return ["--student", os.path.relpath(SEGMENTER)] if is_meta_world(env) else ["--distill"]
+
+
+def gigabytes(env: str) -> float:
+    return GIGABYTES[suite_of(env)] * (1 + (env in CLEAN))
+
+
+def core_minutes(command: str) -> int:
+    """An estimate for a command of the plan, from its start."""
+    words = shlex.split(command)
+    script = Path(words[2] if words[1] == "-m" else words[1]).name
+    suite = suite_of(words[words.index("--env") + 1])
+    if script.startswith("make_dataset"):
+        return DATA_MINUTES[suite] * (1 + ("both" in words))
+    if script.startswith("make_masks"):
+        return MASK_MINUTES[suite]
+    policies = len(BUDGETS[suite]) if "--num-labels" in words else int("--stages" not in words)
+    stage_1 = SLOWER_STAGE_1.get(script, SLOWER_STAGE_1.get(f"{script}.py", STAGE_1_MINUTES))
+    return stage_1 + policies * POLICY_MINUTES[suite]

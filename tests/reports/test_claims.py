@@ -1,0 +1,158 @@
+"""The verdicts on the paper's claims, from made-up results of the runs that reproduce.py --laptop plans."""
+
+import functools
+import importlib
+import json
+import shlex
+
+import numpy as np
+import pytest
+import tyro
+
+import make_figures
+import reproduce
+from common.cli import write_json
+from common.run import difference
+from common.tasks import TASKS
+from reports import claims, overnight
+from reports.runs import read_runs
+
+NMSE = {"masklam": 0.1, "laom_labels": 0.1, "lapo": 0.4, "laof": 0.5, "lapo_slots": 0.6}
+ABLATED = {"no-loss-mask": 3, "no-mask-channel": 1.5, "max-offset=1": 1.5}  # factors of the NMSE
+SEED_FACTORS = {1: 1, 2: 0.98, 3: 1 / 0.98}
+
+
+@functools.cache
+def parse(script, suite, *flags):
+    module = importlib.import_module(script)
+    default = module.defaults("push" if suite == "dmw" else "cheetah-run", False, True)
+    args = tyro.cli(module.Args, default=default, args=flags)
+    return json.loads(json.dumps(vars(args), default=str)), difference(args, default)
+
+
+def write_result(folder, command):
+    """Writes what a command's run would, if the paper were right about everything."""
+    script, _, env, _, seed, *flags = [word for word in shlex.split(command)[1:] if word != "-m"]
+    args, variant = parse(script.removesuffix(".py"), TASKS[env].suite, *flags)
+    script = script.removesuffix(".py").removeprefix("baselines.")
+    result = {"script": script, "difference": variant, "args": args | {"env": env, "seed": int(seed)}}
+    if script in NMSE:
+        factors = [factor for name, factor in ABLATED.items() if name in variant and "input-mask" not in variant]
+        result["trained"] = {"nmse": NMSE[script] * np.prod(factors) * SEED_FACTORS[int(seed)]}
+    for labels in args["num_labels"] if "--num-labels" in flags else ():
+        metric = "return" if TASKS[env].suite == "dcs" else "success_rate"
+        score = TASKS[env].expert_score * (0.8 if script == "masklam" else 0.4)
+        result[f"policy-{labels}"] = {metric: score, f"{metric}_ci95": [0.9 * score, 1.1 * score]}
+    run = folder / script / env / variant / f"seed{seed}"
+    assert not run.exists(), "two commands would write into one folder"
+    write_json(run / "result.json", result)
+    write_json(run / "args.json", {"data.sam-distilled masks": {"distilled": True}} if "sam" in variant else {})
+    (run / "metrics.jsonl").touch()
+
+
+@pytest.fixture(scope="module")
+def runs_dir(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("runs")
+    args = reproduce.Args("all", laptop=True, data_dir=folder / "data")
+    for commands in reproduce.run_commands(args, ["--laptop"]).values():
+        for command in commands.values():
+            write_result(folder, command)
+    return folder
+
+
+@pytest.fixture(scope="module")
+def recorded(runs_dir):
+    return read_runs(runs_dir)
+
+
+@pytest.fixture
+def runs(recorded):
+    return recorded.copy()
+
+
+def row(runs, words, monkeypatch):
+    """The row of the one claim that has these words."""
+    (claim,) = (claim for claim in claims.CLAIMS if words in claim.text)
+    with monkeypatch.context() as patch:
+        patch.setattr(claims, "CLAIMS", [claim])
+        return claims.table(runs).iloc[0]
+
+
+def having(runs, word):
+    return runs.folder.map(lambda folder: word in folder.parent.name)
+
+
+def test_the_plan_has_the_runs_of_every_claim(runs):
+    table = claims.table(runs)
+    assert set(table.verdict) == {"holds"}
+    assert "MaskLAM@SAM / LAPO < 1: 0.25 (0.25 to 0.25); MaskLAM@SAM / LAOF < 1: 0.20 (" in table.ours[0]
+
+
+@pytest.mark.parametrize(
+    ("factor", "verdict"), [(1.15, "holds"), (1.19, "undecided"), (1.21, "undecided"), (1.25, "does not hold")]
+)
+def test_a_verdict_needs_the_whole_interval_on_one_side(runs, factor, verdict, monkeypatch):
+    runs.loc[runs.distilled, "nmse"] *= factor
+    assert row(runs, "SAM's masks", monkeypatch).verdict == verdict
+
+
+def test_the_interval_follows_from_the_seeds(runs, monkeypatch):
+    # MaskLAM has four cells of three seeds, so 8 degrees of freedom; a ratio on two tasks has four single runs.
+    margin = 2.306 * -np.log(0.98) * np.sqrt(4) / 2
+    assert row(runs, "mask channel", monkeypatch).ours.endswith(
+        f"0.67 ({np.exp(-margin) / 1.5:.2f} to {np.exp(margin) / 1.5:.2f})"
+    )
+    single = row(runs[runs.seed == 1], "mask channel", monkeypatch)
+    assert single.verdict == "undecided" and single.ours.endswith("0.67 (no spread)")
+
+
+@pytest.mark.parametrize("factor", [0.5, 2])
+def test_a_tie_fails_in_both_directions(runs, factor, monkeypatch):
+    runs.loc[having(runs, "input-mask"), "nmse"] *= factor
+    assert row(runs, "Input masking", monkeypatch).verdict == "does not hold"
+
+
+def test_one_failed_comparison_decides_even_if_others_are_missing(runs, monkeypatch):
+    runs = runs[runs.script != "laof"].copy()
+    missing = row(runs, "lowest NMSE", monkeypatch)
+    assert missing.verdict == "undecided" and "LAOF < 1: not run" in missing.ours
+    runs.loc[runs.script == "lapo", "nmse"] /= 10
+    assert row(runs, "lowest NMSE", monkeypatch).verdict == "does not hold"
+
+
+def test_some_of_the_tasks_decide_nothing(runs, monkeypatch):
+    some = row(runs[runs.env != "reach"], "SAM's masks", monkeypatch)
+    assert some.verdict == "undecided" and some.ours.endswith("on 13 of 14 tasks")
+
+
+@pytest.mark.parametrize(("factor", "verdict"), [(1, "holds"), (2, "undecided"), (3, "does not hold")])
+def test_higher_scores_are_better(runs, factor, verdict, monkeypatch):
+    def scaled(run):
+        names = ("return", "success_rate") if run.script == "lapo" else ()
+        return [policy | {name: factor * policy[name] for name in names if name in policy} for policy in run.policies]
+
+    runs["policies"] = [scaled(run) for run in runs.itertuples()]
+    assert row(runs, "better policies", monkeypatch).verdict == verdict
+
+
+def test_other_flags_do_not_count_but_a_collapse_does(runs, monkeypatch):
+    for note, verdict in (("lam-updates=5", "undecided"), ("collapsed", "holds")):
+        notes = [[*run.notes, note] if run.script == "laof" else run.notes for run in runs.itertuples()]
+        assert row(runs.assign(notes=notes), "lowest NMSE", monkeypatch).verdict == verdict
+
+
+def test_ablations_alone_do_not_pass_for_the_main_table(runs, monkeypatch):
+    ablations = runs[having(runs, "no-idm-mask")]
+    assert "0.67" in row(ablations, "mask channel", monkeypatch).ours
+
+
+def test_the_page_opens_with_the_claims_and_has_every_sweep(runs_dir, tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(overnight, "RUNS_DIR", runs_dir)
+    monkeypatch.setattr(make_figures, "require_extra", lambda *_: None)
+    monkeypatch.setattr(make_figures.pictures, "save", lambda figure, _: make_figures.pictures.plt.close(figure))
+    make_figures.main(make_figures.Args(out=tmp_path, env=[], laptop=True))
+    page = (tmp_path / "laptop" / "index.md").read_text()
+    assert page.split("## ")[1].startswith("The paper's claims") and page.count("| holds") == len(claims.CLAIMS)
+    for name in ("latent-dim", "occlusion", "mask-dilation", "ablations"):
+        assert f"({name}.png)" in page
+    assert "/10 tasks" not in (tmp_path / "laptop" / "nmse-dmw-distractors.tex").read_text()

@@ -1,0 +1,86 @@
+"""reproduce.py --laptop: the paper's experiments at a laptop's size."""
+
+import shlex
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import tiny_runs
+import tyro
+
+import make_dataset
+import reproduce
+from common.cli import UserError
+from reports import claims, overnight
+from reports.runs import read_runs
+from reproduce import Args
+
+
+def planned(capsys, *arguments, **options):
+    reproduce.main(Args(*arguments, laptop=True, dry_run=True, **options), [])
+    printed = capsys.readouterr()
+    return printed.out.splitlines(), printed.err
+
+
+def test_own_script_gets_one_short_run_under_the_papers_distractors(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    Path("mine.py").touch()
+    (data, run), cost = planned(capsys, "all", ["cheetah-run"], ["mine"], seeds=1)
+    folders = "--runs-dir runs/overnight --data-dir data/overnight"
+    assert run == f"python mine.py --env cheetah-run --seed 1 --stages lam --laptop {folders}"
+    words = shlex.split(data)
+    default = make_dataset.defaults("cheetah-run", False, True)
+    args = tyro.cli(make_dataset.Args, default=default, args=words[words.index("--env") :])
+    assert (args.backgrounds, args.camera_scale, args.color_scale, args.action_noise) == ("davis", 0.1, 0.1, 0)
+    assert args.renders == ("clean", "distractor")  # or a later `clean` would find the dataset without its frames
+    assert cost.startswith("Runs: 1. Time: about 26 minutes on 1 core,") and "1.6 GB" in cost
+
+
+def test_no_frame_is_tracked_and_all_methods_have_one_policy(tmp_path, capsys):
+    commands, _ = planned(capsys, "all", data_dir=tmp_path)
+    masks = [command.partition("make_masks")[2] for command in commands if "make_masks" in command]
+    assert sum("--distill " in each for each in masks) == 4 and sum("--student " in each for each in masks) == 10
+    assert len(masks) == 14 and not any("--policy-scale" in command for command in commands)
+    repeated = {shlex.split(command)[3] for command in commands if "--seed 3" in command}
+    assert repeated == {"cheetah-run", "door-open"}
+    assert len(planned(capsys, "main-table", ["push"], ["LAPO"], seeds=2, data_dir=tmp_path)[0]) == 1 + 2
+
+
+def test_it_runs_on_all_cores_unless_asked_for_something_else(monkeypatch):
+    monkeypatch.setattr(reproduce, "cpu_count", lambda: 6)
+    args = Args("all", laptop=True)
+    changes = [{}, {"jobs": 2}, {"table": True}, {"slurm": []}]
+    assert [reproduce.laptop_defaults(replace(args, **each)).jobs for each in changes] == [6, 2, 0, 0]
+    with pytest.raises(UserError, match="--laptop and --quick"):
+        reproduce.main(replace(args, quick=True), [])
+
+
+def test_slurm_is_asked_for_no_gpu(tmp_path, monkeypatch):
+    sbatch = tmp_path / "sbatch"
+    sbatch.write_text(f'#!/bin/sh\necho "$@" >>{tmp_path}/options\ncat >/dev/null\necho 1\n')
+    sbatch.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    folders = {"data_dir": tmp_path / "data", "runs_dir": tmp_path / "runs"}
+    reproduce.main(Args("occlusion", ["cheetah-run"], laptop=True, slurm=[], **folders), [])
+    data, runs = (tmp_path / "options").read_text().splitlines()
+    assert "gpu" not in (data + runs).replace(str(tmp_path), "") and "--array=0-3" in runs and "afterok:1" in runs
+
+
+@pytest.mark.slow
+def test_the_whole_plan_at_a_tiny_size(folder, tmp_path, monkeypatch, capsys):
+    sizes = "--num-videos 2 --episode-length 20 --train-transitions 80 --test-transitions 40"
+    monkeypatch.setattr(overnight, "META_WORLD", sizes)
+    monkeypatch.setitem(overnight.BUDGETS, "dmw", (20, 40, 60))
+    monkeypatch.chdir(tmp_path)
+    tiny = "--lam-updates 2 --policy-updates 2 --decoder-updates 2 --idm-updates 2 --probe-size 2 --batch-size 4"
+    tiny += f" --eval-episodes 1 --eval-envs 1 --eval-steps 3 {tiny_runs.SCRIPTS['lapo_slots']} --lam-labels 20"
+    tiny += f" --raft-iterations 1 --raft-checkpoint {folder / 'raft.pth'}"
+    args = Args("all", ["push"], laptop=True, backgrounds="synthetic", jobs=2)
+    reproduce.main(args, tiny.split())
+    assert "done (28 of 28)" in capsys.readouterr().out
+    runs = read_runs(overnight.RUNS_DIR)
+    assert len(runs) == 28 and runs.policies.map(len).sum() == 4 * 3
+    # Without the flags that made them tiny, they are the runs that the claims look for.
+    runs["notes"] = [[note for note in notes if note in claims.RECIPE] for notes in runs.notes]
+    table = claims.table(runs).set_index("claim").ours
+    assert "on 1 of 14 tasks" in table.iloc[0] and "not run" not in table.iloc[0] + table["The loss mask matters most"]
