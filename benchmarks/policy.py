@@ -47,6 +47,8 @@ def data_command(task: str) -> str:
     """That of benchmarks.nmse, with changes; of a repeated flag the last value counts."""
     if task in DMW:
         return f"{nmse.DATA} {nmse.META_WORLD}" + " --seed 3" * (task in TUNING_TASKS)
+    if task == "humanoid-walk":  # nothing was tuned on its dataset either
+        return f"{nmse.DATA} {nmse.CONTROL_SUITE}"
     return f"{nmse.DATA} {nmse.CONTROL_SUITE} {CONTROL_SUITE}" + f" {NOISE}" * (task == NOISY_CHEETAH)
 
 
