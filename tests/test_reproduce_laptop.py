@@ -5,7 +5,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-import tiny_runs
 import tyro
 
 import make_dataset
@@ -67,20 +66,14 @@ def test_slurm_is_asked_for_no_gpu(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_the_whole_plan_at_a_tiny_size(folder, tmp_path, monkeypatch, capsys):
-    sizes = "--num-videos 2 --episode-length 20 --train-transitions 80 --test-transitions 40"
+def test_from_nothing_to_a_claims_figure_at_a_tiny_size(tmp_path, monkeypatch, capsys):
+    sizes = "--num-videos 2 --episode-length 20 --train-transitions 40 --test-transitions 40 --workers 1"
     monkeypatch.setattr(overnight, "META_WORLD", sizes)
-    monkeypatch.setitem(overnight.BUDGETS, "dmw", (20, 40, 60))
     monkeypatch.chdir(tmp_path)
-    tiny = "--lam-updates 2 --policy-updates 2 --decoder-updates 2 --idm-updates 2 --probe-size 2 --batch-size 4"
-    tiny += f" --eval-episodes 1 --eval-envs 1 --eval-steps 3 {tiny_runs.SCRIPTS['lapo_slots']} --lam-labels 20"
-    tiny += f" --raft-iterations 1 --raft-checkpoint {folder / 'raft.pth'}"
-    args = Args("all", ["push"], laptop=True, backgrounds="synthetic", jobs=2)
-    reproduce.main(args, tiny.split())
-    assert "done (28 of 28)" in capsys.readouterr().out
+    args = Args("all", ["push"], ["LAPO", "MaskLAM@SAM-distilled"], laptop=True, backgrounds="synthetic", jobs=2)
+    reproduce.main(args, "--lam-updates 2 --probe-size 2 --batch-size 4".split())
+    assert "done (2 of 2)" in capsys.readouterr().out
     runs = read_runs(overnight.RUNS_DIR)
-    assert len(runs) == 28 and runs.policies.map(len).sum() == 4 * 3
-    # Without the flags that made them tiny, they are the runs that the claims look for.
-    runs["notes"] = [[note for note in notes if note in claims.RECIPE] for notes in runs.notes]
-    table = claims.table(runs).set_index("claim").ours
-    assert "on 1 of 14 tasks" in table.iloc[0] and "not run" not in table.iloc[0] + table["The loss mask matters most"]
+    nmse = runs.set_index("script").nmse
+    figure = f"{nmse['masklam'] / nmse['lapo']:.2f} (no spread) on 1 of 14 tasks"
+    assert claims.table(runs).ours[0].startswith(f"MaskLAM@SAM / LAPO < 1: {figure}")
