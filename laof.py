@@ -9,7 +9,7 @@ Presets: --laptop is our recipe for two cores, and --quick tries the paper's cod
 missing data. Without one, the sizes are the paper's, for a GPU.
 
 LAPO with a U-Net as world model, and a second U-Net that gets z alone and predicts the flow from o_t to o_{t+1} inside
-the agent's mask M_{t+1}. A frozen RAFT computes that flow in every update, or once with --shared-cache-dir.
+the agent's mask M_{t+1}. A frozen RAFT computes that flow in every update, unless it is cached.
 
 The paper's NMSE on cheetah-run: 0.55 clean, 0.32 under distractors; 11.2 hours for all stages on an A100.
 Under distractors the flow next to the agent bleeds into its mask, so z is asked for what the background does.
@@ -46,13 +46,14 @@ from segmentation.foreground import Foreground
 
 # isort: split
 # --- method: imports ---
+from collections.abc import Iterator
 from dataclasses import field
 
 from torchvision.models import optical_flow
 
 from common.cli import UserError
 from common.frame_cache import share_frames
-from common.masks import unpack_masks
+from common.masks import resize, unpack_masks
 
 # --- end method ---
 
@@ -122,6 +123,27 @@ class Args:
     """latent policy and action decoder: updates in which the learning rate rises"""
     shared_cache_dir: Path | None = field(default=None, kw_only=True)
     """compute the flow of all train frames once and store it in this folder, for all runs on the same frames"""
+    flow_transitions: int | None = field(default=None, kw_only=True)
+    """instead, train stage 1 on so many evenly spaced transitions, and keep them in memory with their flow"""
+    flow_weight: float = field(default=1.0, kw_only=True)
+    """weight of the flow's error"""
+    warp: bool = field(default=False, kw_only=True)
+    """no U-Nets: the world model warps the current frame, and the flow decoder is an MLP at half the resolution"""
+    frame_codes: bool = field(default=False, kw_only=True)
+    """the IDM encodes the frames t-2 to t+1, each on its own, and an MLP reads the codes and their differences"""
+    lam_size: int | None = field(default=None, kw_only=True)
+    """the latent action model sees larger frames averaged down to so many pixels, a multiple of 8"""
+    lam_weight_decay: float | None = field(default=None, kw_only=True)
+    """latent action model: weight decay; None: --weight-decay"""
+
+    def __post_init__(self) -> None:
+        if self.lam_size is not None and (self.lam_size < 8 or self.lam_size % 8):
+            raise UserError(f"--lam-size {self.lam_size}: must be a positive multiple of 8")
+        if self.frame_codes and self.batch_size < 2:
+            raise UserError(f"--batch-size {self.batch_size}: the batch norm of --frame-codes needs at least 2")
+        if self.flow_transitions is not None and self.flow_transitions < 1:
+            raise UserError(f"--flow-transitions {self.flow_transitions}: must be at least 1, or None for all")
+
     # --- end method ---
     probe_size: int = 10_000
     """transitions of each split for the NMSE during stage 1; before and after ten times as many, which lowers it"""
@@ -191,8 +213,10 @@ QUICK |= {"policy_updates": 300, "policy_lr": 1e-3, "decoder_updates": 2000, "nu
 QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
 QUICK |= {"lam_lr": 1e-3, "raft": "small", "raft_iterations": 2, "policy_warmup": 20}
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
-LAPTOP_LAM = {"idm_scale": 2, "world_model_width": 8, "raft": "small", "raft_iterations": 2, "lam_updates": 640}
-LAPTOP_SUITES: dict[str, dict[str, Any]] = {}
+LAPTOP_LAM = {"warp": True, "frame_codes": True, "lam_size": 64, "idm_scale": 1, "world_model_width": 8}
+LAPTOP_LAM |= {"raft": "small", "raft_iterations": 2, "flow_transitions": 4000, "flow_scale": 0.001}
+LAPTOP_LAM |= {"flow_weight": 100.0, "batch_size": 48, "lam_updates": 1300, "lam_lr": 6e-3, "lam_weight_decay": 0.5}
+LAPTOP_SUITES = {"dcs": {"latent_dim": 1024, "probe_size": 2400}, "dmw": {"latent_dim": 512, "probe_size": 1000}}
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
@@ -413,6 +437,51 @@ class UNet(nn.Module):
         return torch.tanh(self.head(torch.cat([x, *image], dim=1)).float()) / 2  # in bfloat16 it would be 1 too soon
 
 
+class WarpModel(nn.Sequential):
+    """The world model of --warp, as MaskLAM's: z (B, d_z) and a frame (B, 3, H, W) to the next one."""
+
+    def __init__(self, width: int, size: int, latent_dim: int) -> None:
+        shape = (2, size // 4, size // 4)
+        hidden, output = nn.Linear(latent_dim, 8 * width), nn.Linear(8 * width, math.prod(shape))
+        super().__init__(hidden, nn.GELU(), output, nn.Unflatten(1, shape))
+
+    def forward(self, z: Tensor, frame: Tensor) -> Tensor:
+        size = frame.shape[-1]
+        coarse = 0.015 * super().forward(z).float()  # a warp learns only from near the identity
+        centers = (2 * torch.arange(size, device=z.device) + 1) / size - 1
+        grid = torch.stack(torch.meshgrid(centers, centers, indexing="xy"))
+        sources = grid - F.interpolate(coarse, size, mode="bilinear")
+        return F.grid_sample(frame, sources.movedim(1, -1), padding_mode="border", align_corners=False)
+
+
+class FlowMLP(nn.Sequential):
+    """The flow decoder of --warp: z (B, d_z) to (B, 3, size / 2, size / 2). It starts near black, like its target."""
+
+    def __init__(self, width: int, size: int, latent_dim: int) -> None:
+        shape = (3, size // 2, size // 2)
+        hidden, output = nn.Linear(latent_dim, 8 * width), nn.Linear(8 * width, math.prod(shape))
+        super().__init__(hidden, nn.GELU(), output, nn.Unflatten(1, shape))
+
+    def forward(self, z: Tensor) -> Tensor:
+        return 0.1 * super().forward(z).float() - 0.5
+
+
+class FrameCodes(nn.Sequential):
+    """The IDM of --frame-codes, as MaskLAM's: the frames t-2 to t+1 (B, 4, 3, H, W) to z (B, d_z)."""
+
+    def __init__(self, args: Args, size: int, code_dim: int = 32, hidden_dim: int = 256) -> None:
+        encoder = [*Encoder(3, args.idm_scale, size, 128, args.encoder), nn.BatchNorm1d(128), nn.GELU()]
+        encoder += [nn.Linear(128, code_dim), nn.BatchNorm1d(code_dim, affine=False)]
+        mlp = [nn.Linear(4 * code_dim, hidden_dim), nn.BatchNorm1d(hidden_dim), nn.GELU()]
+        mlp += [nn.Linear(hidden_dim, args.latent_dim), nn.LayerNorm(args.latent_dim, elementwise_affine=False)]
+        super().__init__(nn.Sequential(*encoder), nn.Sequential(*mlp, nn.GELU()))
+
+    def forward(self, frames: Tensor) -> Tensor:
+        encoder, mlp = self
+        codes = encoder(frames.flatten(0, 1)).unflatten(0, frames.shape[:2])
+        return mlp(torch.cat([codes[:, 2], codes.diff(dim=1).flatten(1)], dim=1))
+
+
 class LatentActionModel(nn.Module):
     """IDM, world model and flow decoder on windows of frames (B, F, 3, H, W)."""
 
@@ -420,13 +489,18 @@ class LatentActionModel(nn.Module):
 
     def __init__(self, args: Args, size: int, action_dim: int) -> None:
         super().__init__()
-        self.idm = Encoder(2 * 3, args.idm_scale, size, args.latent_dim, args.encoder)
-        self.world_model = UNet(3, args.world_model_width, size, args.latent_dim)
-        self.flow_decoder = UNet(0, args.world_model_width, size, args.latent_dim)
+        size = min(size, args.lam_size or size)
+        if args.frame_codes:
+            self.idm = FrameCodes(args, size)
+        else:
+            self.idm = Encoder(2 * 3, args.idm_scale, size, args.latent_dim, args.encoder)
+        shape = args.world_model_width, size, args.latent_dim
+        self.world_model = WarpModel(*shape) if args.warp else UNet(3, *shape)
+        self.flow_decoder = FlowMLP(*shape) if args.warp else UNet(0, *shape)
 
     def infer(self, window: Tensor) -> Tensor:
         """The latent action (B, d_z) between the frames o_t and o_{t+1}."""
-        return self.idm(window[:, 2:4].flatten(1, 2))
+        return self.idm(window[:, :4] if isinstance(self.idm, FrameCodes) else window[:, 2:4].flatten(1, 2))
 
 
 def load_raft(args: Args) -> nn.Module:
@@ -455,7 +529,7 @@ FIELDS = ["frames", "masks"]  # what of a batch `lam_loss` looks at; `model_inpu
 
 def model_inputs(batch: Batch, args: Args) -> Tensor:
     """What the networks see of a batch: windows (B, F, 3, H, W)."""
-    return normalise(batch["frames"])
+    return normalise(batch["frames"], args.lam_size)
 
 
 @torch.no_grad()
@@ -483,22 +557,46 @@ def flow_to_cache(model: LatentActionModel, batch: Batch, args: Args) -> Tensor:
     return flow_picture(model.raft[0], model_inputs(batch, args)[:, [0, 0, 0, 1]], args)[:, None]
 
 
+def flow_batches(
+    model: LatentActionModel, train_set: Dataset, args: Args, device: torch.device, start: int
+) -> Iterator[Batch]:
+    """Batches from --flow-transitions transitions, whose flow is computed before the first one."""
+
+    def flow(batch: Batch) -> Tensor:
+        return flow_picture(model.raft[0], model_inputs(batch, args), args)
+
+    t = train_set.some(args.flow_transitions)
+    rows = train_set.batch(t, None, FIELDS)
+    rows["flow"] = evaluation.outputs(flow, train_set, ["frames"], t, device, "flow")
+    yield from random_rows(rows, batch_size=args.batch_size, seed=args.seed, device=device, start=start)
+
+
+def next_mask(batch: Batch, size: int) -> Tensor:
+    """M_{t+1}, (B, 1, size, size)."""
+    return resize(unpack_masks(batch["masks"][:, NEXT], batch["frames"].shape[2]), size)
+
+
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Mean squared errors of the predicted next frame, and of the decoded flow against the one inside M_{t+1}."""
-    window, mask = model_inputs(batch, args), unpack_masks(batch["masks"][:, NEXT], batch["frames"].shape[2])
+    window = model_inputs(batch, args)
     z = model.infer(window)
     frame_loss = F.mse_loss(model.world_model(z, window[:, 2]).float(), window[:, NEXT])
-    flow = batch["cached"][:, 2].float() if "cached" in batch else flow_picture(model.raft[0], window, args)
-    flow_loss = F.mse_loss(model.flow_decoder(z).float(), flow * mask - 0.5)
-    return {"loss": frame_loss + flow_loss, "frame_loss": frame_loss, "flow_loss": flow_loss}
+    flow = batch["cached"][:, 2].float() if "cached" in batch else batch.get("flow")
+    if flow is None:
+        flow = flow_picture(model.raft[0], window, args)
+    decoded = model.flow_decoder(z).float()
+    flow_loss = F.mse_loss(decoded, resize(flow * next_mask(batch, flow.shape[-1]), decoded.shape[-1]) - 0.5)
+    return {"loss": frame_loss + args.flow_weight * flow_loss, "frame_loss": frame_loss, "flow_loss": flow_loss}
 
 
 def world_model(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Rows of pictures (B, 3, H, W): predictions beside the true frames, and the decoded flow beside its target."""
-    window, mask = model_inputs(batch, args), unpack_masks(batch["masks"][:, NEXT], batch["frames"].shape[2])
+    window = model_inputs(batch, args)
+    mask = next_mask(batch, window.shape[-1])
     z, flow = model.infer(window), flow_picture(model.raft[0], window, args)
     frames = {"o(t)": window[:, 2], "o(t+1)": window[:, NEXT], "predicted": model.world_model(z, window[:, 2])}
-    return frames | {"flow": flow - 0.5, "masked flow": flow * mask - 0.5, "decoded flow": model.flow_decoder(z)}
+    decoded = F.interpolate(model.flow_decoder(z), window.shape[-1])
+    return frames | {"flow": flow - 0.5, "masked flow": flow * mask - 0.5, "decoded flow": decoded}
 
 
 # --- end method ---
@@ -535,7 +633,9 @@ def train(
     updates, lr, clip = (getattr(args, f"{word}_{name}") for name in ("updates", "lr", "clip"))
     updates = updates or round(getattr(args, f"{word}_epochs") * run.transitions / args.batch_size)
     device, saved = next(model.parameters()).device, run.load(stage) or {"step": 0, "seconds": 0.0}
-    optimizer = torch.optim.AdamW(model.parameters(), lr, weight_decay=args.weight_decay, fused=True)
+    decay = getattr(args, f"{word}_weight_decay", None)  # some methods have one of their own for a stage
+    decay = args.weight_decay if decay is None else decay
+    optimizer = torch.optim.AdamW(model.parameters(), lr, weight_decay=decay, fused=True)
     if start := saved["step"]:
         model.load_state_dict(saved["model"])
         if start < updates:
@@ -704,16 +804,20 @@ def main(args: Args) -> None:
     policy = Encoder(3 * 3, args.policy_scale, size, args.latent_dim, args.encoder)
     decoder = ActionDecoder(args.latent_dim, action_dim or 1)  # without actions it is never trained
     # --- method: stages ---
-    if size & (size - 1):
-        raise UserError(f"{train_set.folder}: frames of {size} pixels; LAOF's U-Nets need a power of two")
+    seen = min(size, args.lam_size or size)
+    if seen & (seen - 1) and not args.warp:
+        raise UserError(f"{train_set.folder}: frames of {seen} pixels; LAOF's U-Nets need a power of two")
     model = LatentActionModel(args, size, action_dim)
     model.raft = (load_raft(args).to(device),)
     with_flow = copy.copy(train_set)  # only stage 1 reads the cache
-    if args.shared_cache_dir and "trained" not in run.result:
+    if args.shared_cache_dir and not args.flow_transitions and "trained" not in run.result:
         settings = (args.raft, args.raft_checkpoint, args.raft_iterations, args.flow_scale)
+        settings += (seen,) if seen < size else ()
         flow = partial(flow_to_cache, model, args=args)
         share_frames(with_flow, flow, args.shared_cache_dir, settings, device, window=2)
     lam_batches = partial(shuffled, with_flow, FIELDS, **batches.keywords)
+    if args.flow_transitions:
+        lam_batches = partial(flow_batches, model, train_set, args, device)
     # --- end method ---
     for network in (policy, decoder, model):
         network.apply(orthogonal_init).to(device, memory_format=torch.channels_last)

@@ -47,6 +47,7 @@ from segmentation.foreground import Foreground
 # isort: split
 # --- method: imports ---
 from collections.abc import Iterator
+from dataclasses import field
 
 from common.cli import UserError
 
@@ -116,6 +117,19 @@ class Args:
     """shift, turn or distort every stack of frames during training"""
     lam_warmup: float = 1 / 3
     """latent action model: share of the updates in which the learning rate rises (the paper's first epoch)"""
+    frame_codes: bool = field(default=False, kw_only=True)
+    """the encoder embeds each frame on its own, and the heads are small MLPs on these codes"""
+    lam_size: int | None = field(default=None, kw_only=True)
+    """the latent action model sees larger frames averaged down to so many pixels, a multiple of 8"""
+    lam_weight_decay: float | None = field(default=None, kw_only=True)
+    """latent action model: weight decay; None: --weight-decay"""
+
+    def __post_init__(self) -> None:
+        if self.lam_size is not None and (self.lam_size < 8 or self.lam_size % 8):
+            raise UserError(f"--lam-size {self.lam_size}: must be a positive multiple of 8")
+        if self.frame_codes and self.batch_size < 2:
+            raise UserError(f"--batch-size {self.batch_size}: the batch norm of --frame-codes needs at least 2")
+
     # --- end method ---
     probe_size: int = 10_000
     """transitions of each split for the NMSE during stage 1; before and after ten times as many, which lowers it"""
@@ -188,9 +202,13 @@ QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minut
 # A few hundred updates are too few for augmentation and a small weight of the labels to pay off.
 QUICK |= {"lam_labels": 5000, "lam_warmup": 0.1, "augment": False, "label_weight": 1.0}
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
-LAPTOP_LAM = {"idm_scale": 1, "head_dim": 256, "lam_labels": 20_000, "lam_warmup": 0.1, "lam_lr": 1e-3}
-LAPTOP_LAM |= {"augment": False, "label_weight": 1.0, "max_offset": 1}
-LAPTOP_SUITES = {"dmw": {"lam_labels": 2000}}  # no more than the decoder gets
+LAPTOP_LAM = {"frame_codes": True, "lam_size": 64, "idm_scale": 2, "head_dim": 256, "max_offset": 1, "augment": False}
+LAPTOP_LAM |= {"lam_labels": 20_000, "label_weight": 50.0, "target_rate": 0.02}
+LAPTOP_LAM |= {"batch_size": 32, "lam_lr": 6e-3, "lam_warmup": 0.05, "lam_weight_decay": 0.3}
+LAPTOP_SUITES = {  # MaskLAM's z and samples, half of which are labelled here; no more labels than the decoder gets
+    "dcs": {"latent_dim": 1024, "probe_size": 2400, "lam_updates": 1800},
+    "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_updates": 1000, "lam_labels": 2000, "lam_weight_decay": 1.0},
+}
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
@@ -389,19 +407,42 @@ class Head(nn.Module):
         return self.last(x)
 
 
+class CodeHead(nn.Sequential):
+    """The observation head of --frame-codes: z (B, d_z) and the current codes to the next frame's code."""
+
+    def forward(self, z: Tensor, codes: Tensor) -> Tensor:
+        return super().forward(torch.cat([z, codes], dim=1))
+
+
+def code_networks(args: Args, size: int, code_dim: int = 32) -> tuple[nn.Module, nn.Module, nn.Module]:
+    """Encoder, action head and observation head of --frame-codes. The first two are MaskLAM's IDM."""
+    encoder = [*Encoder(3, args.idm_scale, size, 128, args.encoder), nn.BatchNorm1d(128), nn.GELU()]
+    encoder += [nn.Linear(128, code_dim), nn.BatchNorm1d(code_dim, affine=False)]
+    action = [nn.Linear(6 * code_dim, args.head_dim), nn.BatchNorm1d(args.head_dim), nn.GELU()]
+    action += [nn.Linear(args.head_dim, args.latent_dim), nn.LayerNorm(args.latent_dim, elementwise_affine=False)]
+    hidden = nn.Linear(args.latent_dim + 3 * code_dim, args.head_dim)
+    observation = CodeHead(hidden, nn.GELU(), nn.Linear(args.head_dim, code_dim))
+    return nn.Sequential(*encoder), nn.Sequential(*action, nn.GELU()), observation
+
+
 class LatentActionModel(nn.Module):
-    """The encoder of stacks, its moving average, and three heads."""
+    """The encoder of stacks, or with --frame-codes of frames; its moving average; and three heads."""
 
     def __init__(self, args: Args, size: int, action_dim: int) -> None:
         super().__init__()
-        if args.encoder == "patch":
-            self.encoder = nn.Sequential(Patches(3 * 3, args.idm_scale), nn.Flatten())
+        self.frame_codes = args.frame_codes
+        size = min(size, args.lam_size or size)
+        if args.frame_codes:
+            self.encoder, self.action_head, self.observation_head = code_networks(args, size)
         else:
-            self.encoder = StackEncoder(3 * 3, args.idm_scale)
+            if args.encoder == "patch":
+                self.encoder = nn.Sequential(Patches(3 * 3, args.idm_scale), nn.Flatten())
+            else:
+                self.encoder = StackEncoder(3 * 3, args.idm_scale)
+            dim = 32 * args.idm_scale * (size // 8) ** 2
+            self.action_head = Head(2 * dim, 0, args.head_dim, args.latent_dim)
+            self.observation_head = Head(args.latent_dim, dim, args.head_dim, dim)
         self.target = copy.deepcopy(self.encoder).requires_grad_(False)
-        dim = 32 * args.idm_scale * (size // 8) ** 2
-        self.action_head = Head(2 * dim, 0, args.head_dim, args.latent_dim)
-        self.observation_head = Head(args.latent_dim, dim, args.head_dim, dim)
         self.true_action = nn.Linear(args.latent_dim, action_dim)
 
     def apply(self, function: Callable[[nn.Module], None]) -> LatentActionModel:
@@ -415,9 +456,21 @@ class LatentActionModel(nn.Module):
         embeddings = self.encoder(torch.cat([current, later])).chunk(2)
         return self.action_head(torch.cat(embeddings, dim=1)), embeddings[0]
 
+    def embed_window(self, window: Tensor) -> tuple[Tensor, Tensor]:
+        """As `embed`, for the current and the later stack of windows (B, F, 3, H, W)."""
+        if not self.frame_codes:
+            return self.embed(window[:, CURRENT].flatten(1, 2), window[:, LATER].flatten(1, 2))
+        codes = self.encoder(window.flatten(0, 1)).unflatten(0, window.shape[:2])
+        changes = torch.cat([codes[:, CURRENT], codes[:, LATER]], dim=1).diff(dim=1)
+        return self.action_head(torch.cat([codes[:, 2], changes.flatten(1)], dim=1)), codes[:, CURRENT].flatten(1)
+
+    def embed_next(self, window: Tensor) -> Tensor:
+        """What the observation head predicts: the moving average's embedding at t+1."""
+        return self.target(window[:, NEXT] if self.frame_codes else window[:, FOLLOWING].flatten(1, 2))
+
     def infer(self, window: Tensor) -> Tensor:
         """The latent action (B, d_z) between the current stack and the one that ends k frames later."""
-        return self.embed(window[:, CURRENT].flatten(1, 2), window[:, LATER].flatten(1, 2))[0]
+        return self.embed_window(window)[0]
 
 
 # --- end method ---
@@ -430,7 +483,7 @@ FOLLOWING = slice(1, 4)  # of a window: the stack that ends at t+1
 
 def model_inputs(batch: Batch, args: Args) -> Tensor:
     """What the networks see of a batch: windows (B, F, 3, H, W)."""
-    return normalise(batch["frames"])
+    return normalise(batch["frames"], args.lam_size)
 
 
 def perspective(corners: list[Tensor], edge: float) -> Tensor:
@@ -497,11 +550,17 @@ def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Te
             average.lerp_(weight, args.target_rate)
     window = model_inputs(batch, args)
     count, without = len(window), len(window) - len(batch["action"])
-    stacks = torch.cat([window[:, CURRENT], window[:, LATER], window[:without, FOLLOWING]]).flatten(1, 2)
-    current, later, following = (augment(stacks) if args.augment else stacks).split([count, count, without])
-    z, now = model.embed(current, later)
+    if args.frame_codes:  # differences of codes need all frames of a window augmented alike
+        window = augment(window.flatten(1, 2)).unflatten(1, (-1, 3)) if args.augment else window
+        z, now = model.embed_window(window)
+        target = model.embed_next(window[:without])
+    else:
+        stacks = torch.cat([window[:, CURRENT], window[:, LATER], window[:without, FOLLOWING]]).flatten(1, 2)
+        current, later, following = (augment(stacks) if args.augment else stacks).split([count, count, without])
+        z, now = model.embed(current, later)
+        target = model.target(following)
     predicted = model.observation_head(z[:without], now[:without].detach())  # the encoder learns through z alone
-    embedding_loss = F.mse_loss(predicted.float(), model.target(following).float())
+    embedding_loss = F.mse_loss(predicted.float(), target.float())
     action_loss = F.mse_loss(model.true_action(z[without:]).float(), batch["action"].float())
     loss = embedding_loss + args.label_weight * action_loss
     return {"loss": loss, "embedding_loss": embedding_loss, "action_loss": action_loss}
@@ -511,13 +570,13 @@ def world_model(model: LatentActionModel, batch: Batch, args: Args) -> dict[str,
     """Rows of pictures (B, 3, H, W): of 512 held-out frames those with the embeddings nearest to the predicted ones."""
     window, test_set = model_inputs(batch, args), open_split(args, "test", FIELDS)
     current = window[:, CURRENT].flatten(1, 2)
-    z, now = model.embed(current, window[:, LATER].flatten(1, 2))
+    z, now = model.embed_window(window)
 
     def of_candidates(function: Callable[[Tensor], Tensor]) -> Tensor:
         some = test_set.some(512)
         return evaluation.outputs(lambda each: function(model_inputs(each, args)), test_set, FIELDS, some, z.device)
 
-    embeddings = of_candidates(lambda window: model.target(window[:, FOLLOWING].flatten(1, 2)))
+    embeddings = of_candidates(model.embed_next)
     nearest = torch.cdist(model.observation_head(z, now).float().cpu(), embeddings).argmin(1)
     frames = of_candidates(lambda window: window[:, NEXT])[nearest]
     rows = {"o(t)": window[:, 2], "o(t+1)": window[:, NEXT], "nearest to\nprediction": frames}
@@ -558,7 +617,9 @@ def train(
     updates, lr, clip = (getattr(args, f"{word}_{name}") for name in ("updates", "lr", "clip"))
     updates = updates or round(getattr(args, f"{word}_epochs") * run.transitions / args.batch_size)
     device, saved = next(model.parameters()).device, run.load(stage) or {"step": 0, "seconds": 0.0}
-    optimizer = torch.optim.AdamW(model.parameters(), lr, weight_decay=args.weight_decay, fused=True)
+    decay = getattr(args, f"{word}_weight_decay", None)  # some methods have one of their own for a stage
+    decay = args.weight_decay if decay is None else decay
+    optimizer = torch.optim.AdamW(model.parameters(), lr, weight_decay=decay, fused=True)
     if start := saved["step"]:
         model.load_state_dict(saved["model"])
         if start < updates:

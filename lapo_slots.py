@@ -157,6 +157,10 @@ class Args:
     """store DINOv2's features in this folder instead, for all runs on the same frames"""
     slots_batch_size: int | None = field(default=None, kw_only=True)
     """slots: clips in one update; None: --batch-size"""
+    dino_blocks: int | None = field(default=None, kw_only=True)
+    """keep only the first so many blocks of DINOv2, at least 2; None: all"""
+    standardize_features: bool = field(default=False, kw_only=True)
+    """give each feature a mean of 0 and a variance of 1 over the patches of a frame"""
     # --- end method ---
     probe_size: int = 10_000
     """transitions of each split for the NMSE during stage 1; before and after ten times as many, which lowers it"""
@@ -230,6 +234,8 @@ QUICK |= {"batch_size": 32, "decoder_updates": 2000, "num_labels": (5000,), "pro
 QUICK |= {"slots_batch_size": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = {name: value for name, value in QUICK.items() if name.startswith(("dino", "slot", "renderer", "lam_"))}
+LAPTOP_LAM |= {"dino_blocks": 2, "standardize_features": True, "num_slots": 4, "renderer_dim": 128}
+LAPTOP_LAM |= {"slots_updates": 1500, "slots_lr": 2e-3, "slots_clip": math.inf, "lam_lr": 1e-3}
 LAPTOP_SUITES = {"dmw": {"lam_labels": 2000}}  # no more than the decoder gets
 
 
@@ -410,6 +416,10 @@ class Dino:
                 ) from error
         if not pretrained:
             print(f"{args.dino_model} has random weights, to try the code: the results say nothing about the method")
+        if args.dino_blocks is not None and not 2 <= args.dino_blocks <= len(vit.blocks):
+            raise UserError(f"--dino-blocks {args.dino_blocks}: take 2 to {len(vit.blocks)} of {args.dino_model}")
+        vit.blocks = vit.blocks[: args.dino_blocks]
+        self.standardize = args.standardize_features
         device = get_device(args.device)
         self.vit = vit.eval().requires_grad_(False).to(device)
         self.mean, self.std = (torch.tensor(vit.pretrained_cfg[name], device=device) for name in ("mean", "std"))
@@ -427,7 +437,10 @@ class Dino:
         # Each patch has its own query, key and value, so the last block's can be computed again from its input.
         last = self.vit.blocks[-1]
         keys = last.attn.qkv(last.norm1(before))[..., self.dim : 2 * self.dim]
-        return output.float().unflatten(0, frames.shape[:-3]), keys.float().unflatten(0, frames.shape[:-3])
+        output = output.float()
+        if self.standardize:  # an early block's features are small, and a few of them dominate
+            output = (output - output.mean(1, keepdim=True)) / (output.std(1, keepdim=True) + 1e-6)
+        return output.unflatten(0, frames.shape[:-3]), keys.float().unflatten(0, frames.shape[:-3])
 
 
 class Block(nn.Module):
@@ -741,7 +754,9 @@ def train(
     updates, lr, clip = (getattr(args, f"{word}_{name}") for name in ("updates", "lr", "clip"))
     updates = updates or round(getattr(args, f"{word}_epochs") * run.transitions / args.batch_size)
     device, saved = next(model.parameters()).device, run.load(stage) or {"step": 0, "seconds": 0.0}
-    optimizer = torch.optim.AdamW(model.parameters(), lr, weight_decay=args.weight_decay, fused=True)
+    decay = getattr(args, f"{word}_weight_decay", None)  # some methods have one of their own for a stage
+    decay = args.weight_decay if decay is None else decay
+    optimizer = torch.optim.AdamW(model.parameters(), lr, weight_decay=decay, fused=True)
     if start := saved["step"]:
         model.load_state_dict(saved["model"])
         if start < updates:
@@ -924,6 +939,8 @@ def main(args: Args) -> None:
     slot_files = {dataset: run.dir / f"slots-{dataset.split}.float16" for dataset in (train_set, test_set)}
     if args.shared_cache_dir and needs_slots and not all(path.exists() for path in slot_files.values()):
         settings = (args.dino_model, args.dino_weights, args.dino_checkpoint, args.dino_image_size, args.dino_antialias)
+        if args.dino_blocks or args.standardize_features:  # else the file keeps the name that earlier runs gave it
+            settings += (args.dino_blocks, args.standardize_features)
         for dataset in (train_set, test_set):
             share_frames(dataset, features, args.shared_cache_dir, settings, device)
     elif "slots" not in run.result:

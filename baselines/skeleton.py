@@ -196,7 +196,9 @@ def train(
     updates, lr, clip = (getattr(args, f"{word}_{name}") for name in ("updates", "lr", "clip"))
     updates = updates or round(getattr(args, f"{word}_epochs") * run.transitions / args.batch_size)
     device, saved = next(model.parameters()).device, run.load(stage) or {"step": 0, "seconds": 0.0}
-    optimizer = torch.optim.AdamW(model.parameters(), lr, weight_decay=args.weight_decay, fused=True)
+    decay = getattr(args, f"{word}_weight_decay", None)  # some methods have one of their own for a stage
+    decay = args.weight_decay if decay is None else decay
+    optimizer = torch.optim.AdamW(model.parameters(), lr, weight_decay=decay, fused=True)
     if start := saved["step"]:
         model.load_state_dict(saved["model"])
         if start < updates:
