@@ -25,7 +25,7 @@ endif
 # Threads that wait for their turn in a loop would slow down whatever else runs on the machine, and be slowed down by it.
 export OMP_WAIT_POLICY = passive
 
-.PHONY: install quickstart quickstart-lapo quickstart-masklam cheetah demo policy test test-all lint clean
+.PHONY: install quickstart quickstart-lapo quickstart-masklam cheetah demo demo-cheetahs demo-push policy test test-all lint clean
 
 install: $(INSTALLED)
 
@@ -72,9 +72,15 @@ cheetah: $(INSTALLED)
 	$(BIN)/python masklam.py --env cheetah-run --mask-source sam --laptop --capture-video --seed $(SEED)
 	@printf '\nOpen runs/masklam/cheetah-run/laptop_mask-source=sam/seed$(SEED)/policy-20000.mp4\n'
 
-# A video of the policy in pretrained/.
+# Videos of the models in pretrained/: the cheetahs of LAPO and MaskLAM, and a keypoint policy on push.
 demo: $(INSTALLED)
-	$(BIN)/python -m benchmarks.demo
+	@$(MAKE) --no-print-directory --jobs 2 demo-cheetahs demo-push
+
+demo-cheetahs:
+	$(HALF_THE_CORES) $(BIN)/python -m benchmarks.cheetahs
+
+demo-push:
+	$(HALF_THE_CORES) $(BIN)/python -m benchmarks.demo
 
 # TASK=push: a keypoint policy for that Meta-World task from ten labelled episodes, beside its controls. Without TASK:
 # LinearLAM on door-open from two, beside the baselines. FLAGS="--backgrounds synthetic" skips DAVIS.

@@ -434,15 +434,16 @@ class LatentActionModel(nn.Module):
         size = min(size, args.lam_size or size)
         if args.frame_codes:
             self.encoder, self.action_head, self.observation_head = code_networks(args, size)
+            self.target = copy.deepcopy(self.encoder).requires_grad_(False)
         else:
             if args.encoder == "patch":
                 self.encoder = nn.Sequential(Patches(3 * 3, args.idm_scale), nn.Flatten())
             else:
                 self.encoder = StackEncoder(3 * 3, args.idm_scale)
+            self.target = copy.deepcopy(self.encoder).requires_grad_(False)
             dim = 32 * args.idm_scale * (size // 8) ** 2
             self.action_head = Head(2 * dim, 0, args.head_dim, args.latent_dim)
             self.observation_head = Head(args.latent_dim, dim, args.head_dim, dim)
-        self.target = copy.deepcopy(self.encoder).requires_grad_(False)
         self.true_action = nn.Linear(args.latent_dim, action_dim)
 
     def apply(self, function: Callable[[nn.Module], None]) -> LatentActionModel:

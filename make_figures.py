@@ -24,9 +24,9 @@ from common.cli import UserError, start_script
 from common.installation import require_extra
 from reports import claims, overnight
 from reports.model_figures import strips, umap_plots
-from reports.page import Page, escape_markdown, escape_table
+from reports.page import Page, escape_markdown
 from reports.paper import SEEDS
-from reports.plots import ablation_bars, line_plots
+from reports.plots import ablation_bars, against_paper, line_plots
 from reports.runs import KNOWN, SWEEPS, read_runs, unfold, with_labels, with_lam_labels, with_settings, without_shared
 from reports.tables import LEGEND, compare, probe_warnings, score_tables
 
@@ -99,9 +99,10 @@ def main(args: Args) -> None:
         page = Page(args.out / ("quick" if quick else "laptop" if args.laptop else ""), about, args.seeds)
         with pictures.plt.rc_context({"text.parse_math": False}):  # a $ in a name starts no formula
             make_page(page, with_labels(runs), args)
+            if args.laptop and against_paper(with_labels(runs), page.folder / "nmse-against-paper.png"):
+                page.sections.insert(0, "![Our NMSE against the paper's](nmse-against-paper.png)\n")
         if args.laptop:
-            table = escape_table(claims.table(of_scale), escape_markdown).to_markdown(index=False)
-            page.sections.insert(0, f"## The paper's claims\n\n{claims.LEGEND}\n{table}\n")
+            page.sections.insert(0, f"## The paper's claims\n\n{claims.LEGEND}\n{claims.markdown(of_scale)}\n")
         title = escape_markdown(f"Runs in {args.runs_dir}{about}")
         page.write("index.md", "\n".join([f"# {title}\n", LEGEND, *page.sections]))
         print(page.folder / "index.md")

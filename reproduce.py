@@ -22,6 +22,7 @@ import sys
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Literal
 
@@ -36,7 +37,7 @@ from common.installation import python_command, require_extra
 from common.run.saved_script import NOTICE, USE_SAVED_SCRIPT
 from common.system import cpu_count
 from common.tasks import TASKS
-from reports import overnight
+from reports import overnight, recorded
 from reports.flags import check_flags, flags_for
 from reports.paper import ABLATIONS, DCS, DMW, EXTRA_METHODS, METHODS, SEEDS
 from reports.runs import read_runs
@@ -394,7 +395,10 @@ def print_table(args: Args) -> None:
     if runs.empty:
         scale = "with" if args.quick else "without"
         raise UserError(f"{args.runs_dir} has no finished runs of these tasks {scale} --quick; add --jobs to run them")
-    print(f"\n{summary(runs)}")
+    ours = recorded.beside(runs) if args.laptop and args.methods else runs[:0]
+    print(f"\n{summary(runs, ours)}")
+    for line in recorded.other_frames(args.data_dir, sorted(set(ours.env))):
+        print(f"\n{line}")
 
 
 def laptop_defaults(args: Args) -> Args:
@@ -407,6 +411,7 @@ def laptop_defaults(args: Args) -> Args:
         data_dir=overnight.DATA_DIR if args.data_dir == Args.data_dir else args.data_dir,
         runs_dir=overnight.RUNS_DIR if args.runs_dir == Args.runs_dir else args.runs_dir,
         jobs=args.jobs or (cpu_count() if args.slurm is None and not args.table else 0),
+        table=args.table or bool(args.methods and args.slurm is None and find_spec("tabulate")),
     )
 
 

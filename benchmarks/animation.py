@@ -77,9 +77,13 @@ def chosen_episodes(args: Args) -> list[int]:
     return np.argsort([sum(episode) for episode in zip(*distances)], kind="stable")[: args.episodes].tolist()
 
 
+def stride_of(output: Path) -> int:
+    return STRIDE if output.suffix == ".gif" else 2
+
+
 def draw_row(folder: Path, title: str, args: Args) -> np.ndarray:
     """A run's episodes side by side below a title, uint8 (T, H, W, 3)."""
-    stride = STRIDE if args.output.suffix == ".gif" else 2
+    stride = stride_of(args.output)
     controller = Controller(folder)
     run_args = read_json(folder / "result.json")["args"]
     render = "distractor" if run_args["distractors"] else "clean"
@@ -93,10 +97,20 @@ def draw_row(folder: Path, title: str, args: Args) -> np.ndarray:
     return np.concatenate([np.stack([draw_header(each, row.shape[2]) for each in titles]), row], axis=1)
 
 
-def draw_header(title: str, width: int) -> np.ndarray:
+def draw_header(title: str, width: int, size: int = 24) -> np.ndarray:
     header = Image.new("RGB", (width, HEADER), "white")
-    ImageDraw.Draw(header).text((6, HEADER / 2), title, "black", ImageFont.load_default(24), anchor="lm")
+    ImageDraw.Draw(header).text((6, HEADER / 2), title, "black", ImageFont.load_default(size), anchor="lm")
     return np.asarray(header)
+
+
+def save(frames: np.ndarray, output: Path, milliseconds: int) -> None:
+    """Writes uint8 (T, H, W, 3) as a GIF with so long a time for each frame, or else as an MP4 file."""
+    if output.suffix != ".gif":
+        write_video(output, [list(frames)])
+        return
+    images = [Image.fromarray(pixels).quantize(96, Image.Quantize.FASTOCTREE) for pixels in frames]
+    with atomic_path(output) as path:
+        images[0].save(path, save_all=True, append_images=images[1:], duration=milliseconds, loop=0)
 
 
 def main(args: Args) -> None:
@@ -105,13 +119,7 @@ def main(args: Args) -> None:
     if len(titles) != len(folders):
         raise UserError(f"--titles has {len(titles)} titles for {len(folders)} runs")
     rows = [draw_row(folder, title, args) for folder, title in zip(folders, titles)]
-    grid = np.concatenate(rows, axis=2 if args.side_by_side else 1)
-    if args.output.suffix != ".gif":
-        write_video(args.output, [list(grid)])
-        return
-    images = [Image.fromarray(pixels).quantize(96, Image.Quantize.FASTOCTREE) for pixels in grid]
-    with atomic_path(args.output) as path:
-        images[0].save(path, save_all=True, append_images=images[1:], duration=args.milliseconds, loop=0)
+    save(np.concatenate(rows, axis=2 if args.side_by_side else 1), args.output, args.milliseconds)
 
 
 if __name__ == "__main__":

@@ -37,7 +37,6 @@ PANELS = [  # task, column, title, format of a mean
 LINES = {  # by script: the name and color in the figure of label budgets
     "masklam.py": ("MaskLAM", "tab:red"),
     "baselines.idm": ("supervised IDM, masked", "tab:blue"),
-    "laom_labels.py": ("LAOM-Labels", "tab:orange"),
     "lapo.py": ("LAPO", "0.25"),
     "baselines.bc": ("behavior cloning", "0.65"),
 }
@@ -98,7 +97,7 @@ def draw_budgets(path: Path) -> None:
             if script in run["command"] and stage.startswith("policy-")
         }
         budgets = sorted(results)
-        places = [budget * 1.03 ** (number - 2) for budget in budgets]  # side by side, so that all intervals show
+        places = [budget * 1.03 ** (number - 1.5) for budget in budgets]  # side by side, so that all intervals show
         axis.plot(places, [results[budget]["return"] for budget in budgets], "o-", color=color, label=name)
         axis.vlines(places, *zip(*(results[budget]["return_ci95"] for budget in budgets)), color=color, alpha=0.4)
     axis.set_xscale("log")

@@ -12,6 +12,7 @@ from scipy import stats
 
 from common.tasks import TASKS
 from reports.overnight import BUDGETS, CLEAN, ONE_PER_SUITE, SWEPT, UNMASKED_IDM, suite_of
+from reports.page import escape_markdown, escape_table
 from reports.paper import DCS, DMW
 from reports.runs import DISTILLED, RECIPE, settings_of
 
@@ -223,5 +224,11 @@ def table(runs: pd.DataFrame) -> pd.DataFrame:
             f"{each.text} {'<' if each.ours.budget is None else '>'} {each.bound:g}: {figure}"
             for each, figure in zip(claim.comparisons, figures)
         ]
+        ours = ["not run"] if set(figures) == {"not run"} else ours
         rows.append({"claim": claim.text, "the paper": claim.paper, "ours": "; ".join(ours), "verdict": verdict})
     return pd.DataFrame(rows)
+
+
+def markdown(runs: pd.DataFrame) -> str:
+    """`table` in Markdown."""
+    return escape_table(table(runs), escape_markdown).to_markdown(index=False)

@@ -28,10 +28,11 @@ BUDGETS = {"dcs": (2000, 5000, 20_000), "dmw": (250, 750, 2000)}
 UNMASKED_IDM = "--no-idm-mask"
 
 # Estimates for one core of a 2 GHz Xeon.
-DATA_MINUTES = {"dcs": 10, "dmw": 7}  # for each render
+DATA_MINUTES = {"dcs": 10, "dmw": 7}
+CLEAN_MINUTES = 3  # for that render beside the other
 MASK_MINUTES = {"dcs": 9, "dmw": 3}
-STAGE_1_MINUTES = 6
-SLOWER_STAGE_1 = {"laof.py": 12, "lapo_slots.py": 16, "baselines.bc": 0, "baselines.idm": 0}
+STAGE_1_MINUTES = 8
+SLOWER_STAGE_1 = {"laof.py": 9, "lapo_slots.py": 14, "baselines.bc": 0, "baselines.idm": 0}
 POLICY_MINUTES = {"dcs": 19, "dmw": 10}  # for each label budget
 GIGABYTES = {"dcs": 0.8, "dmw": 1.3}  # for each render
 
@@ -50,6 +51,7 @@ def experiments(methods: list[str], env: str) -> dict[str, tuple[list[str], list
     policies = [rows[name] for name in ("MaskLAM@GT", "LAPO", "BC", "IDM")]
     budgets = " ".join(map(str, BUDGETS[suite_of(env)]))
     losses = [f"masklam.py {UNMASKED_IDM}", f"masklam.py --no-loss-mask {UNMASKED_IDM}"]
+    ablations = [run for name, run in ABLATIONS.items() if "all masking" not in name]  # that is the main table's LAPO
 
     def stage_1(runs: list[str]) -> list[str]:
         return [run if run.startswith("baselines.") else f"{run} --stages lam" for run in runs]
@@ -64,7 +66,7 @@ def experiments(methods: list[str], env: str) -> dict[str, tuple[list[str], list
         "latent-dim": (SWEPT["dcs"], stage_1([f"{run} --latent-dim {size}" for run in losses for size in (64, 256)])),
         "occlusion": (SWEPT["dcs"], sweep("--occlusion", 0.25, 0.5, 0.75)),
         "mask-dilation": (SWEPT["dmw"], sweep("--mask-dilation", -3, 3)),
-        "ablations": (ONE_PER_SUITE, stage_1([f"{run} {UNMASKED_IDM}" for run in ABLATIONS.values()])),
+        "ablations": (ONE_PER_SUITE, stage_1([f"{run} {UNMASKED_IDM}" for run in ablations])),
     }
 
 
@@ -93,7 +95,7 @@ def core_minutes(command: str) -> int:
     script = Path(words[2] if words[1] == "-m" else words[1]).name
     suite = suite_of(words[words.index("--env") + 1])
     if script.startswith("make_dataset"):
-        return DATA_MINUTES[suite] * (1 + ("both" in words))
+        return DATA_MINUTES[suite] + CLEAN_MINUTES * ("both" in words)
     if script.startswith("make_masks"):
         return MASK_MINUTES[suite]
     policies = len(BUDGETS[suite]) if "--num-labels" in words else int("--stages" not in words)

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pandas as pd
 
 from common import pictures
-from reports.averages import over_seeds, with_suites
+from reports.averages import over_seeds, paper_numbers, with_suites
 from reports.page import Page
+from reports.paper import SUITES
 from reports.runs import METRICS, in_order, with_labels
 
 
@@ -82,3 +84,31 @@ def ablation_bars(page: Page, runs: pd.DataFrame) -> None:
     page.table("ablations", "NMSE of ablations", stats)
     figure.suptitle("NMSE of ablations" + page.about)
     pictures.save(figure, page.picture("ablations"))
+
+
+def against_paper(runs: pd.DataFrame, path: Path) -> bool:
+    """Draws our NMSE under distractors over the paper's, a point for each method and task; False if there is none."""
+    ours = over_seeds(runs[runs.render == "distractors"], "nmse", ["method"])
+    ours["named"] = [f"{method.removesuffix('-distilled')}, paper" for method in ours.method]
+    paper = paper_numbers("nmse", ours).rename(columns={"method": "named"})
+    points = ours.merge(paper, on=["named", "render", "suite", "env"], suffixes=("", " paper"))
+    if points.empty:
+        return False
+    figure, axes = pictures.plt.subplots(1, len(SUITES), figsize=(9, 4.6), layout="constrained")
+    for axis, suite, title in zip(axes, SUITES, ("Control Suite", "Meta-World")):
+        of_suite = points[points.suite == suite]
+        for color, method in enumerate(in_order(points.method)):
+            own = of_suite[of_suite.method == method]
+            axis.scatter(own["mean paper"], own["mean"], color=f"C{color}", marker="osD^vP"[color % 6], label=method)
+        both = (points if of_suite.empty else of_suite)[["mean", "mean paper"]].to_numpy()
+        limits = both.min() / 1.4, both.max() * 1.4
+        axis.plot(limits, limits, color="gray", linewidth=1, label="equal")
+        axis.set(xscale="log", yscale="log", xlim=limits, ylim=limits, aspect="equal", title=title)
+        axis.set(xlabel="the paper's NMSE", ylabel="our NMSE")
+        for ticks in (axis.xaxis, axis.yaxis):
+            ticks.set_major_locator(pictures.plt.LogLocator(subs=(1, 2, 5)))
+            ticks.set_major_formatter("{x:g}")
+            ticks.set_minor_formatter("")
+    figure.legend(*axes[0].get_legend_handles_labels(), loc="outside lower center", ncols=4, frameon=False)
+    pictures.save(figure, path)
+    return True

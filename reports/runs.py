@@ -86,6 +86,7 @@ def read_run(folder: Path) -> dict[str, Any]:
     labels = usual if usual in policies else max(policies, default=usual)
     masks = {name: value for name, value in own.items() if name.startswith("data.") and name.endswith(" masks")}
     data = {name: value for name, value in own.items() if name.startswith("data.") and name not in masks}
+    data.pop("data.renders", None)  # a render's frames are the same with or without the other one
     notes = ["--quick"] if args["quick"] else []
     notes += [f"{own['data.backgrounds']} backgrounds"] if own.get("data.backgrounds", "davis") != "davis" else []
     notes += [f"labels={labels}"] if labels != usual else []

@@ -57,10 +57,11 @@ def task_table(runs: pd.DataFrame) -> pd.DataFrame:
     return table.loc[in_order(table.index)].reset_index()
 
 
-def summary(runs: pd.DataFrame) -> str:
-    """The tables of all tasks in Markdown."""
+def summary(runs: pd.DataFrame, others: pd.DataFrame | None = None) -> str:
+    """The tables of all tasks in Markdown. others: further rows, which have no folder."""
+    rows = runs if others is None or others.empty else pd.concat([runs, others], ignore_index=True)
     parts = []
-    for (env, render, _), of_task in runs.groupby(["env", "render", "quick"]):
+    for (env, render, _), of_task in rows.groupby(["env", "render", "quick"]):
         of_task, about = without_shared(with_shared_probe_size(of_task))
         table = escape_table(task_table(with_labels(of_task)), escape_markdown)
         parts += [escape_markdown(f"{env}, {render}{about}:"), table.to_markdown(index=False, disable_numparse=True)]

@@ -84,6 +84,9 @@ def test_training_from_the_package(origin, site, tmp_path, monkeypatch):
     result = read_json(Path("runs/masklam/cheetah-run/tiny/seed1/result.json"))
     assert len(result["policy-10"]["returns"]) == 1
     assert result["stages"]["lam"]["commit"] == version
+    python(
+        "-c", f"from trained.inference import *; assert TrainedRun('masklam-cheetah').folder.is_relative_to('{site}')"
+    )
 
 
 @pytest.mark.slow

@@ -369,7 +369,7 @@ def test_evaluation_seed_0_plays_the_released_episodes():
 
 @pytest.mark.slow
 def test_the_shipped_policy_pushes(tmp_path, capsys):
-    assert sum(path.stat().st_size for path in (ROOT / "pretrained").iterdir()) < 3e6
+    assert sum(path.stat().st_size for path in (ROOT / "pretrained").glob("*.pt")) < 3e6
     demo.main(demo.Args(video=tmp_path / "demo.mp4", episodes=4))
     assert re.search("in [234] of 4 episodes", capsys.readouterr().out)
     with av.open(tmp_path / "demo.mp4") as video:

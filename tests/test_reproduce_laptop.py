@@ -32,7 +32,7 @@ def test_own_script_gets_one_short_run_under_the_papers_distractors(tmp_path, mo
     args = tyro.cli(make_dataset.Args, default=default, args=words[words.index("--env") :])
     assert (args.backgrounds, args.camera_scale, args.color_scale, args.action_noise) == ("davis", 0.1, 0.1, 0)
     assert args.renders == ("clean", "distractor")  # or a later `clean` would find the dataset without its frames
-    assert cost.startswith("Runs: 1. Time: about 26 minutes on 1 core,") and "1.6 GB" in cost
+    assert cost.startswith("Runs: 1. Time: about 21 minutes on 1 core,") and "1.6 GB" in cost
 
 
 def test_no_frame_is_tracked_and_all_methods_have_one_policy(tmp_path, capsys):
@@ -72,7 +72,10 @@ def test_from_nothing_to_a_claims_figure_at_a_tiny_size(tmp_path, monkeypatch, c
     monkeypatch.chdir(tmp_path)
     args = Args("all", ["push"], ["LAPO", "MaskLAM@SAM-distilled"], laptop=True, backgrounds="synthetic", jobs=2)
     reproduce.main(args, "--lam-updates 2 --probe-size 2 --batch-size 4".split())
-    assert "done (2 of 2)" in capsys.readouterr().out
+    printed = capsys.readouterr().out
+    assert (
+        "done (2 of 2)" in printed and "recorded)" in printed and "push has other frames than the recorded" in printed
+    )
     runs = read_runs(overnight.RUNS_DIR)
     nmse = runs.set_index("script").nmse
     figure = f"{nmse['masklam'] / nmse['lapo']:.2f} (no spread) on 1 of 14 tasks"

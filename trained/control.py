@@ -20,12 +20,13 @@ from extras import action_columns
 from extras.scene import MIN_MATCH, Scene, Tracker
 from extras.sources import dataset_frame
 from trained.global_state import keep_global_state
-from trained.loading import load_actor, load_script, load_weights
+from trained.loading import find_run, load_actor, load_script, load_weights
 
 
 class Controller:
     """The policy of a run of any method, baseline or keypoint_policy.py. Call it once for each frame of an episode.
 
+    folder: of the run; or a shipped one, masklam-cheetah or lapo-cheetah.
     num_labels: the label budget whose policy is used; None: the largest finished one.
     channels: the order of the colors in its frames, whichever the recordings had; None: rgb. OpenCV's is bgr.
     align: undo small moves of the camera and changes of the light; None: as the run did. Keypoint policies only.
@@ -47,7 +48,7 @@ class Controller:
         if channels not in ("rgb", "bgr", None):
             raise UserError(f"channels={channels!r}: take 'rgb' or 'bgr'")
         self.channels = channels or "rgb"
-        folder = Path(folder)
+        folder = find_run(folder)
         self.meta = dataset_meta(folder)
         if not channels and any(each.get("channels") == "bgr" for each in (self.meta, *self.meta.get("added", []))):
             warnings.warn(

@@ -20,7 +20,7 @@ from extras import aligned
 from extras.scene import Scene
 from segmentation.student import Student, load_student
 from trained.global_state import keep_global_state
-from trained.loading import load_actor, load_run
+from trained.loading import find_run, load_actor, load_run
 
 BATCH_SIZE = 128
 STACK = np.arange(-2, 1)  # the frames that a latent action model sees at time t, relative to t
@@ -29,6 +29,7 @@ STACK = np.arange(-2, 1)  # the frames that a latent action model sees at time t
 class TrainedRun:
     """The networks of a run folder. Frames are uint8 RGB (T, H, W, 3), consecutive ones of a single episode.
 
+    folder: of the run; or a shipped one, masklam-cheetah or lapo-cheetah.
     num_labels: the label budget whose action decoder is used; None: the largest finished one.
     segmenter: a file of make_masks.py --distill; None: the one that made the run's masks.
     """
@@ -42,7 +43,7 @@ class TrainedRun:
         num_labels: int | None = None,
         segmenter: str | Path | None = None,
     ) -> None:
-        self.folder = Path(folder)
+        self.folder = find_run(folder)
         self.device = choose_device(device)
         self.script, self.args, model, self.image_size = load_run(self.folder, device)
         self.model = model.to(self.device)
@@ -176,6 +177,8 @@ class TrainedRun:
         render = "distractor" if self.args.distractors else "clean"
         if self._settings["data.renders"] == ["video"]:
             render = "video"
+        if (own := self.folder / f"{name}.{render}.pt").exists():  # a copy, which frees the run from its dataset
+            return own
         folder = self.args.data_dir / self.args.env
         name = stored_name(folder, name, render)
         path = folder / f"{name}.{render}.pt"

@@ -17,11 +17,19 @@ from torch import Tensor, nn
 
 from common.cli import UserError, read_json
 from common.evaluation import history_of
+from common.installation import ROOT
 from common.run import read_checkpoint
 from common.run.own_modules import PACKAGE, late_imports, modules_of
 from common.run.saved_script import same_code
 
 IMPORT_NUMBERS = itertools.count()
+SHIPPED = ROOT / "pretrained"
+
+
+def find_run(folder: str | Path) -> Path:
+    """A run's folder. If there is no such folder, it may be the name of a shipped run."""
+    shipped = {path.parent.name: path.parent for path in SHIPPED.glob("*/result.json")}
+    return Path(folder) if Path(folder).exists() else shipped.get(str(folder), Path(folder))
 
 
 def module_name(place: str) -> str:
@@ -52,8 +60,18 @@ def saved_package(folder: Path, others: Collection[str] = ()) -> Iterator[None]:
         sys.modules.update(current)
 
 
+def import_file(path: Path) -> ModuleType:
+    """Imports a script under a unique name, so that `import masklam` still gives the current one."""
+    spec = importlib.util.spec_from_file_location(f"saved_{path.stem}_{next(IMPORT_NUMBERS)}", path)
+    assert spec and spec.loader
+    module = importlib.util.module_from_spec(spec)
+    sys.modules[spec.name] = module  # dataclasses look their module up
+    spec.loader.exec_module(module)
+    return module
+
+
 def import_script(path: Path) -> ModuleType:
-    """Imports a saved script under a unique name, so that `import masklam` still gives the current one."""
+    """Imports a run's saved script, with the modules that were saved beside it."""
     if not path.is_file():
         raise UserError(f"{path} is missing; a run needs its saved script, so copy its whole folder")
     saved, current = modules_of(path, path.parent), modules_of(path)
@@ -62,17 +80,12 @@ def import_script(path: Path) -> ModuleType:
     if edited and (unsafe := sorted(late & set(map(module_name, saved)))):
         cause = f"{unsafe[0]} is imported inside a function, where the run's copy cannot stand in"
         raise UserError(f"{current[edited[0]]} was edited since the run began, and {cause}; restore {saved[edited[0]]}")
-    spec = importlib.util.spec_from_file_location(f"saved_{path.stem}_{next(IMPORT_NUMBERS)}", path)
-    assert spec and spec.loader
-    module = importlib.util.module_from_spec(spec)
-    sys.modules[spec.name] = module  # dataclasses look their module up
     try:
         # Unchanged modules are imported from where they are, since they may read files beside them.
         with saved_package(path.parent, saved if edited or saved.keys() - current.keys() else ()):
-            spec.loader.exec_module(module)
+            return import_file(path)
     except ModuleNotFoundError as error:
         raise UserError(f"{path} imports {error.name}; install it, or add its folder to PYTHONPATH") from error
-    return module
 
 
 def load_weights(network: nn.Module, path: Path) -> nn.Module:
@@ -88,7 +101,9 @@ def load_script(folder: Path, result: dict[str, Any], device: str) -> tuple[Any,
     """A run's saved script as a module, and its arguments. result: the content of its result.json."""
     if "no_weights" in result:
         raise UserError(f"{folder} was converted without its weights: {result['no_weights']}")
-    module = import_script(folder / f"{result['script']}.py")
+    is_shipped = folder.resolve().parent == SHIPPED.resolve()  # these runs come with the scripts, and have no copy
+    name = f"{result['script']}.py"
+    module = import_file(ROOT / name) if is_shipped else import_script(folder / name)
     values = result["args"] | {"device": device}
     for field in fields(module.Args):
         if "Path" in str(field.type) and values.get(field.name):  # JSON holds paths as strings

@@ -1,0 +1,71 @@
+"""Our own runs of reproduce.py --laptop, which ship with the code so that a new method has rows to stand beside."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from pathlib import Path
+from typing import Any
+
+import pandas as pd
+
+from common.cli import read_json, write_json
+from common.data import Dataset
+from reports.runs import METRICS
+
+RECORD = Path(__file__).with_name("recorded_runs.json")
+COLUMNS = ["script", "suite", "env", "render", "seed", "settings", "notes", "core_minutes", "policies", "idm_nmse"]
+COLUMNS += [*METRICS, "nmse untrained", "nmse_without_future", "return", "success_rate"]
+
+
+def fingerprint(data_dir: Path, env: str) -> str:
+    """A hash of a task's test frames. Equal settings do not make equal frames: clips and renderers differ too."""
+    digest = hashlib.sha256()
+    for shard in Dataset(data_dir, env, "test", actions=False).shards:
+        digest.update(shard["distractor/observation"].data)
+    return digest.hexdigest()[:16]
+
+
+def origin(folder: Path) -> dict[str, Any]:
+    """The commit and processor of a run's last stage."""
+    *_, last = read_json(folder / "result.json")["stages"].values()
+    return {"commit": last["commit"], "machine": last["machine"]}
+
+
+def write(runs: pd.DataFrame, data_dir: Path, path: Path = RECORD) -> None:
+    """Records rows of `read_runs`, and which frames they had."""
+    rows = json.loads(
+        runs.assign(settings=runs.settings.map(sorted)).reindex(columns=COLUMNS).to_json(orient="records")
+    )
+    known = [{name: value for name, value in row.items() if value is not None} for row in rows]
+    frames = {env: fingerprint(data_dir, env) for env in sorted(set(runs.env))}
+    write_json(path, {"frames": frames, "runs": [row | origin(folder) for row, folder in zip(known, runs.folder)]})
+
+
+def read(path: Path = RECORD) -> pd.DataFrame:
+    """The recorded runs, as far as tables need the rows of `read_runs`."""
+    runs = pd.DataFrame(read_json(path)["runs"]).reindex(columns=COLUMNS)
+    return runs.assign(settings=runs.settings.map(frozenset), quick=False)
+
+
+def beside(runs: pd.DataFrame, path: Path = RECORD) -> pd.DataFrame:
+    """The recorded rows of the main table for the tasks and renders of these runs, each with the note `recorded`."""
+    ours = read(path).merge(runs[["env", "render"]].drop_duplicates())
+    ours = ours.loc[[all(setting.startswith("mask-source=") for setting in each) for each in ours.settings]]
+    ours = ours.loc[[notes == ["laptop"] for notes in ours.notes]]
+    return ours.assign(notes=[[*notes, "recorded"] for notes in ours.notes])
+
+
+def other_frames(data_dir: Path, envs: list[str], path: Path = RECORD) -> list[str]:
+    """A line for each task whose dataset is not that of the recorded runs."""
+    frames = read_json(path)["frames"]
+    lines = []
+    for env in envs:
+        if not (data_dir / env / "meta.json").exists():
+            lines.append(f"{data_dir / env} is missing, so its frames were not compared with the recorded runs'.")
+        elif fingerprint(data_dir, env) != frames[env]:
+            lines.append(
+                f"{data_dir / env} has other frames than the recorded runs, whose DAVIS is reduced. For equal data, "
+                "run those rows too, such as --methods LAPO MaskLAM@SAM-distilled."
+            )
+    return lines

@@ -1,0 +1,76 @@
+"""The record of our runs of reproduce.py --laptop: the manual's table of claims, and rows beside a user's."""
+
+import re
+import shutil
+
+import h5py
+import pandas as pd
+import planted
+from checkout import ROOT
+
+from common.cli import read_json, write_json
+from reports import claims, recorded
+from reports.runs import read_runs
+from reports.summary import summary
+
+
+def cells(markdown):
+    rows = [line for line in markdown.splitlines() if line.startswith("|") and re.search(r"\w", line)]
+    return [[cell.strip() for cell in row.split("|")] for row in rows]
+
+
+def write_run(runs_dir, script, nmse, renders=("distractor",)):
+    args = {"env": "push", "seed": 1, "quick": False, "laptop": True, "distractors": True, "variant": ""}
+    folder, stages = runs_dir / script / "push/laptop/seed1", {"lam": {"commit": "abc", "machine": "cpu"}}
+    result = {"script": script, "difference": "laptop", "args": args, "stages": stages, "trained": {"nmse": nmse}}
+    write_json(folder / "result.json", result)
+    write_json(folder / "args.json", {"data.renders": renders})
+    (folder / "metrics.jsonl").touch()
+
+
+def test_the_manuals_table_of_claims_is_the_records():
+    expected = cells(claims.markdown(recorded.read()))
+    assert cells((ROOT / "docs/results.md").read_text())[: len(expected)] == expected
+
+
+def test_the_readmes_verdicts_are_the_records():
+    table = claims.table(recorded.read())
+    decided = table[table.verdict != "undecided"]
+    rows = {row[1]: row[-2] for row in cells((ROOT / "README.md").read_text()) if row[1] in set(table.claim)}
+    assert len(decided) and rows.items() >= dict(zip(decided.claim, decided.verdict)).items()
+    assert rows.items() <= dict(zip(table.claim, table.verdict)).items()
+
+
+def test_a_new_method_stands_beside_the_main_table_alone(tmp_path):
+    write_run(tmp_path, "mine", 0.4321)
+    runs = read_runs(tmp_path)
+    names = [row[1] for row in cells(summary(runs, recorded.beside(runs)))[1:]]
+    assert {"mine", "LAPO (recorded)", "MaskLAM@SAM-distilled (recorded)"} <= set(names)
+    assert not any("w/" in name or "idm-mask" in name for name in names)
+
+
+def test_a_second_render_makes_no_other_dataset(tmp_path):
+    write_run(tmp_path, "lapo", 0.5)
+    write_run(tmp_path, "masklam", 0.1, renders=("clean", "distractor"))
+    assert read_runs(tmp_path).notes.tolist() == [["laptop"]] * 2
+
+
+def test_a_record_keeps_its_runs_and_tells_other_frames(tmp_path):
+    data_dir, path = tmp_path / "data", tmp_path / "record.json"
+    planted.write(data_dir, train=2, test=2)
+    shutil.move(data_dir / "planted", data_dir / "push")
+    write_json(data_dir / "push/meta.json", read_json(data_dir / "push/meta.json") | {"renders": ["distractor"]})
+    for shard in data_dir.glob("push/*/*.h5"):
+        with h5py.File(shard, "r+") as file:
+            file.move("video", "distractor")
+    write_run(tmp_path / "runs", "lapo", 0.5)
+    runs = read_runs(tmp_path / "runs")
+    recorded.write(runs, data_dir, path)
+    columns = ["script", "env", "seed", "settings", "notes", "nmse"]
+    pd.testing.assert_frame_equal(recorded.read(path)[columns], runs[columns])
+    assert recorded.other_frames(data_dir, ["push"], path) == []
+
+    with h5py.File(data_dir / "push/test/00000.h5", "r+") as file:
+        file["distractor/observation"][-1, 0, 0, 0] ^= 1
+    assert "has other frames" in recorded.other_frames(data_dir, ["push"], path)[0]
+    assert "is missing" in recorded.other_frames(tmp_path, ["push"], path)[0]

@@ -1,0 +1,150 @@
+"""The flags that --laptop gives LAOM-Labels, LAOF and LAPO-Slots."""
+
+import importlib
+from dataclasses import replace
+
+import numpy as np
+import planted
+import pytest
+import tiny_runs
+import torch
+import torch.nn.functional as F
+
+import laof
+import laom_labels
+import lapo_slots
+from common.cli import UserError
+from common.data import Dataset
+from trained.inference import TrainedRun
+
+CPU = torch.device("cpu")
+
+
+class Difference(torch.nn.Module):
+    """Stands in for RAFT, whose flow hardly depends on the frames with random weights."""
+
+    pairs = 0
+
+    def forward(self, first, second, num_flow_updates):
+        self.pairs += len(first)
+        return [4 * (second - first)[:, :2]]
+
+
+def build(module, **changes):
+    args = replace(module.defaults("mine", False, laptop=True), **changes)
+    torch.manual_seed(0)
+    return args, module.LatentActionModel(args, 32, 2).apply(module.orthogonal_init)
+
+
+@pytest.fixture
+def train_set(data_dir):
+    return Dataset(data_dir, "planted", "train")
+
+
+@pytest.mark.parametrize(
+    ("script", "flags"),
+    [
+        ("laom_labels", "--max-offset 2 --augment --lam-labels 50"),
+        ("laof", "--warp --flow-transitions 10"),
+    ],
+)
+def test_a_run_decays_only_stage_1_faster_and_loads(script, flags, tmp_path, monkeypatch):
+    decays = []
+
+    def adamw(*args, weight_decay, adamw=torch.optim.AdamW, **options):
+        decays.append(weight_decay)
+        return adamw(*args, weight_decay=weight_decay, **options)
+
+    monkeypatch.setattr(torch.optim, "AdamW", adamw)
+    monkeypatch.setattr(laof, "load_raft", lambda args: Difference())
+    planted.write(tmp_path / "data", train=4, test=2)
+    flags += " --env planted --variant x --frame-codes --lam-size 16 --weight-decay 0.1 --lam-weight-decay 2"
+    short = "--lam-updates 2 --decoder-updates 2 --policy-updates 2 --probe-size 4"
+    tiny_runs.run(script, tmp_path, *f"{flags} {tiny_runs.DECODE_FIRST} {short}".split())
+    assert decays == [2, 0.1, 0.1]
+    frames = Dataset(tmp_path / "data", "planted", "test").shards[0]["video/observation"][:6]
+    z = TrainedRun(tmp_path / f"runs/{script}/planted/x/seed1", "cpu").latent_actions(frames)
+    assert z.shape == (5, 16) and z.std(0).min() > 0
+
+
+def test_laom_predicts_the_next_frames_code_without_seeing_it_twice():
+    _, model = build(laom_labels)
+    window = torch.rand(2, 4, 3, 32, 32)
+    other = torch.cat([window[:, :3], torch.rand(2, 1, 3, 32, 32)], dim=1)
+    (z, now), (other_z, other_now) = map(model.eval().embed_window, (window, other))
+    torch.testing.assert_close(other_now, now)
+    assert not torch.allclose(other_z, z, atol=1e-3)
+    torch.testing.assert_close(model.embed_next(other), model.target(other[:, 3]))
+
+
+def test_laom_with_frame_codes_fits_its_labels(train_set):
+    args, model = build(laom_labels, batch_size=8, idm_scale=1)
+    batch = next(laom_labels.labelled_batches(train_set, train_set, args, CPU, start=0))
+    optimizer, losses = torch.optim.Adam(model.parameters(), 1e-3), []
+    for _ in range(40):
+        optimizer.zero_grad()
+        logs = laom_labels.lam_loss(model, batch, args)
+        logs["loss"].backward()
+        optimizer.step()
+        losses.append(logs["action_loss"].item())
+    assert losses[-1] < 0.1 * losses[0]
+
+
+def test_laof_computes_each_flow_once_and_resumes_with_the_same_batches(train_set):
+    args, model = build(laof, flow_transitions=12, batch_size=8, lam_size=16)
+    model.raft = (Difference(),)
+    batches = laof.flow_batches(model, train_set, args, CPU, start=0)
+    *_, third = (next(batches) for _ in range(3))
+    assert model.raft[0].pairs == 12
+    cached = laof.lam_loss(model, third, args)
+    assert model.raft[0].pairs == 12
+    direct = laof.lam_loss(model, {name: third[name] for name in laof.FIELDS}, args)
+    torch.testing.assert_close(cached, direct)
+    torch.testing.assert_close(direct["loss"], direct["frame_loss"] + 100 * direct["flow_loss"])
+    torch.testing.assert_close(next(laof.flow_batches(model, train_set, args, CPU, start=2)), third)
+
+
+def test_laofs_small_flow_decoder_learns_the_flow_inside_the_mask_alone():
+    args, model = build(laof)
+    model.flow_decoder[2].weight.data.zero_()  # so it decodes black
+    inside = np.packbits(np.pad(np.ones((16, 16), bool), 8))
+    batch = {"frames": torch.zeros(2, 4, 32, 32, 3, dtype=torch.uint8), "flow": torch.ones(2, 3, 32, 32)}
+    batch["masks"] = torch.from_numpy(inside).repeat(2, 4, 1)
+    assert laof.lam_loss(model, batch, args)["flow_loss"].item() == pytest.approx(1 / 4)
+
+
+def dino(**changes):
+    small = {"dino_model": "test_vit", "dino_weights": "random", "dino_image_size": 48, "device": "cpu"}
+    return lapo_slots.Dino(lapo_slots.Args(**small | changes))
+
+
+def test_slots_can_take_an_early_blocks_features_and_standardize_them():
+    whole, frames, seen = dino(), torch.rand(2, 3, 32, 32) - 0.5, []
+    whole.vit.blocks[1].register_forward_hook(lambda module, inputs, output: seen.append(output[:, 1:]))
+    whole(frames)
+    early, keys = dino(dino_blocks=2)(frames)
+    torch.testing.assert_close(early, seen[0])
+    standardized, same_keys = dino(dino_blocks=2, standardize_features=True)(frames)
+    torch.testing.assert_close(same_keys, keys)
+    expected = F.instance_norm(early.mT, eps=1e-12).mT * (8 / 9) ** 0.5  # of nine patches
+    torch.testing.assert_close(standardized, expected, atol=1e-3, rtol=0)
+
+
+@pytest.mark.parametrize("blocks", [1, 99])
+def test_a_number_of_blocks_that_dino_lacks_is_refused(blocks):
+    with pytest.raises(UserError, match=f"--dino-blocks {blocks}: take 2 to"):
+        dino(dino_blocks=blocks)
+
+
+@pytest.mark.parametrize(
+    ("script", "changes"),
+    [
+        ("laof", {"flow_transitions": 0}),
+        ("laof", {"lam_size": 20}),
+        ("laom_labels", {"lam_size": 4}),
+        ("laom_labels", {"batch_size": 1}),
+    ],
+)
+def test_bad_sizes_are_refused(script, changes):
+    with pytest.raises(UserError, match=next(iter(changes)).replace("_", "-")):
+        replace(importlib.import_module(script).defaults("push", False, True), **changes)
