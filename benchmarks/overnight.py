@@ -1,4 +1,4 @@
-"""Records the finished runs of reproduce.py --laptop, and makes the manual's figure and tables from that record.
+"""Adds the finished runs of reproduce.py --laptop to the record, and makes the manual's figure and table from it.
 
 python -m benchmarks.overnight
 """

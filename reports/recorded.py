@@ -9,7 +9,7 @@ from typing import Any
 
 import pandas as pd
 
-from common.cli import read_json, write_json
+from common.cli import UserError, read_json, write_json
 from common.data import Dataset
 from reports.runs import METRICS
 
@@ -32,14 +32,26 @@ def origin(folder: Path) -> dict[str, Any]:
     return {"commit": last["commit"], "machine": last["machine"]}
 
 
+def identity(run: dict[str, Any]) -> str:
+    """What a recorded run shares only with its repetition. A policy adds a note on its labels to the same run."""
+    notes = [note for note in run["notes"] if note not in ("dead", "collapsed") and not note.startswith("labels=")]
+    return str([run["script"], run["env"], run["render"], notes, run["settings"], run["seed"]])
+
+
 def write(runs: pd.DataFrame, data_dir: Path, path: Path = RECORD) -> None:
-    """Records rows of `read_runs`, and which frames they had."""
+    """Adds rows of `read_runs` to the record, so that the plan can run in parts. A repeated run replaces its row."""
+    record = read_json(path) if path.exists() else {"frames": {}, "runs": []}
+    for env in sorted(set(runs.env)):
+        frames = fingerprint(data_dir, env)
+        if record["frames"].setdefault(env, frames) != frames:
+            raise UserError(f"{data_dir / env} has other frames than the runs in {path}; take another --record")
     rows = json.loads(
         runs.assign(settings=runs.settings.map(sorted)).reindex(columns=COLUMNS).to_json(orient="records")
     )
     known = [{name: value for name, value in row.items() if value is not None} for row in rows]
-    frames = {env: fingerprint(data_dir, env) for env in sorted(set(runs.env))}
-    write_json(path, {"frames": frames, "runs": [row | origin(folder) for row, folder in zip(known, runs.folder)]})
+    added = [row | origin(folder) for row, folder in zip(known, runs.folder)]
+    merged = {identity(run): run for run in record["runs"] + added}
+    write_json(path, record | {"runs": [merged[name] for name in sorted(merged)]})
 
 
 def read(path: Path = RECORD) -> pd.DataFrame:

@@ -6,9 +6,10 @@ import shutil
 import h5py
 import pandas as pd
 import planted
+import pytest
 from checkout import ROOT
 
-from common.cli import read_json, write_json
+from common.cli import UserError, read_json, write_json
 from reports import claims, recorded
 from reports.runs import read_runs
 from reports.summary import summary
@@ -55,14 +56,28 @@ def test_a_second_render_makes_no_other_dataset(tmp_path):
     assert read_runs(tmp_path).notes.tolist() == [["laptop"]] * 2
 
 
-def test_a_record_keeps_its_runs_and_tells_other_frames(tmp_path):
-    data_dir, path = tmp_path / "data", tmp_path / "record.json"
+@pytest.fixture
+def data_dir(tmp_path):
+    data_dir = tmp_path / "data"
     planted.write(data_dir, train=2, test=2)
     shutil.move(data_dir / "planted", data_dir / "push")
     write_json(data_dir / "push/meta.json", read_json(data_dir / "push/meta.json") | {"renders": ["distractor"]})
     for shard in data_dir.glob("push/*/*.h5"):
         with h5py.File(shard, "r+") as file:
             file.move("video", "distractor")
+    return data_dir
+
+
+def test_a_record_grows_in_parts_and_takes_the_latest_repetition(tmp_path, data_dir):
+    path = tmp_path / "record.json"
+    for part, (script, nmse) in enumerate([("lapo", 0.5), ("masklam", 0.2), ("masklam", 0.1)]):
+        write_run(tmp_path / f"runs{part}", script, nmse)
+        recorded.write(read_runs(tmp_path / f"runs{part}"), data_dir, path)
+    assert recorded.read(path)[["script", "nmse"]].values.tolist() == [["lapo", 0.5], ["masklam", 0.1]]
+
+
+def test_a_record_keeps_its_runs_and_tells_other_frames(tmp_path, data_dir):
+    path = tmp_path / "record.json"
     write_run(tmp_path / "runs", "lapo", 0.5)
     runs = read_runs(tmp_path / "runs")
     recorded.write(runs, data_dir, path)
@@ -74,3 +89,7 @@ def test_a_record_keeps_its_runs_and_tells_other_frames(tmp_path):
         file["distractor/observation"][-1, 0, 0, 0] ^= 1
     assert "has other frames" in recorded.other_frames(data_dir, ["push"], path)[0]
     assert "is missing" in recorded.other_frames(tmp_path, ["push"], path)[0]
+    before = path.read_text()
+    with pytest.raises(UserError, match="other frames than the runs in"):
+        recorded.write(runs, data_dir, path)
+    assert path.read_text() == before
