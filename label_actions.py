@@ -10,7 +10,7 @@ masked agent, which assumes a fixed camera: rigid parts that learn from all vide
 components of the blurred frame. With --latents it is read from a trained run's latent actions. Cross-validation over
 the labelled episodes chooses blur, offsets and ridge penalty.
 
-Recordings are first aligned with one scene, in geometry and color. Those for which that fails are named.
+Recordings are first aligned with one scene, in geometry and color. Those for which that fails get a warning.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Draws the comparisons of methods and of label budgets from their records in benchmarks/results.
+"""Draws the comparisons of methods and of label budgets of releases up to 0.17.0, from benchmarks/results/retired.
 
 python -m benchmarks.figures
 """
@@ -51,7 +51,7 @@ class Args:
 def method_runs() -> pd.DataFrame:
     """A row for each run of the comparison of all methods."""
     rows = []
-    for run in read_json(RECORDS / "methods_cpu.json")["runs"]:
+    for run in read_json(RECORDS / "retired/methods_cpu.json")["runs"]:
         policy = run["policy-5000"]
         rows.append(
             {
@@ -87,7 +87,7 @@ def draw_methods(path: Path) -> None:
 
 def draw_budgets(path: Path) -> None:
     """Each method's return against the number of labels, with 95% intervals over the episodes."""
-    runs = read_json(RECORDS / "budgets_cpu.json")["runs"]
+    runs = read_json(RECORDS / "retired/budgets_cpu.json")["runs"]
     figure, axis = plt.subplots(figsize=(6.4, 3.8), layout="constrained")
     for number, (script, (name, color)) in enumerate(LINES.items()):
         results = {

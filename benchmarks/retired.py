@@ -76,7 +76,7 @@ def draw_left_out(axis: Any, runs: list[dict[str, Any]]) -> None:
 
 
 def draw_additions(path: Path) -> None:
-    record = read_json(RECORDS / "time_to_quality_cpu.json")
+    record = read_json(RECORDS / "retired/time_to_quality_cpu.json")
     runs = record["runs"] + record["recipe_on_60k"]
     figure, axes = plt.subplots(1, 2, figsize=(10, 3.4), width_ratios=[3, 2], layout="constrained")
     draw_curves(axes[0], runs)

@@ -139,9 +139,10 @@ def test_released_figures_are_drawn(case):
         importlib.import_module, ["benchmarks.figures", "benchmarks.teaser", "benchmarks.ten_episodes"]
     )
     figures.draw_additions(Path("additions.png"))
+    figures.main(figures.Args(Path()))
     runs = pd.DataFrame({"task": "push", "labels": "pose", "episodes": [1, 10], "success_rate": [0.1, 0.9]})
-    ten.draw_budgets(Path("budgets.png"), runs)
+    ten.draw_budgets(Path("episodes.png"), runs)
     python(f"{FIRST} --name two --test 0.25")
     python(f"masklam.py {FAST} --env two --variant a")
     teaser.main(teaser.Args(Path("shares.png"), (Path("runs/masklam/two/a/seed1"),)))
-    assert len(list(Path().glob("*.png"))) == 3
+    assert len(list(Path().glob("*.png"))) == 5
