@@ -66,6 +66,7 @@ def test_a_correction_moves_only_the_hand_and_leads_back_across_its_path(reachin
     assert (change * torch.from_numpy(velocity)).sum(1).abs().max() < 1e-5
 
 
+@pytest.mark.slow
 def test_a_run_trains_on_corrections_and_whitened_keypoints(reaching, tmp_path):
     points, *_ = walks(reaching)
     t = reaching.transitions

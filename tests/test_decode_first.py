@@ -99,6 +99,7 @@ def test_cheap_networks_in_the_papers_order(data_dir, tmp_path):
     assert TrainedRun(run_dir, "cpu").actions(np.zeros((2, 32, 32, 3), np.uint8)).shape == (2, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "flags"),
     [
@@ -227,6 +228,7 @@ def test_the_region_holds_the_agent_but_not_a_stray_mask(tmp_path):
     assert cloning.region(dataset, crop=False) == {"box": [0, 0, 64, 64]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_native", "flag"), [(True, True), (True, False), (False, True)])
 def test_bfloat16_needs_the_flag_and_the_processor(is_native, flag, data_dir, tmp_path, monkeypatch, capsys):
     assert isinstance(torch.cpu._is_avx512_bf16_supported(), bool)

@@ -16,6 +16,8 @@ import make_dataset
 from common.cli import UserError, read_json, write_json
 from common.sim.envs import make_env
 
+pytestmark = pytest.mark.slow
+
 RUN = Path("runs/bc/walker-run/x/seed1")
 TINY = ["--env", "walker-run", "--variant", "x", "--policy-updates", "2"]
 
@@ -88,13 +90,7 @@ def test_no_episodes_are_refused_before_training():
         tiny_runs.run("baselines.bc", Path(), *TINY, "--variant", "y", "--num-labels", "20", "--eval-episodes", "0")
 
 
-@pytest.mark.parametrize(
-    "script",
-    [
-        name if name in ("linear_lam", "baselines.idm") else pytest.param(name, marks=pytest.mark.slow)
-        for name in [*tiny_runs.SCRIPTS, *tiny_runs.BASELINES]
-    ],
-)
+@pytest.mark.parametrize("script", [*tiny_runs.SCRIPTS, *tiny_runs.BASELINES])
 def test_recordings_get_their_open_loop_error_again(script, data_dir, folder):
     shutil.copy(folder / "raft.pth", ".")
     stages = {"baselines.bc": [], "baselines.idm": ["idm"]}.get(script, ["lam", "decoder"])

@@ -20,6 +20,8 @@ from common.run import releases
 from segmentation import foreground
 from segmentation.student import Student
 
+pytestmark = pytest.mark.slow
+
 # Of each script the number of stages, and flags beside its defaults.
 SCRIPTS = {
     "lapo": (3, ""),
@@ -39,8 +41,6 @@ LAPTOP = {
     "baselines.bc": (2, f"{tiny_runs.CLIPS} {tiny_runs.MASKED}"),
     "baselines.idm": (2, f"{tiny_runs.CLIPS} {tiny_runs.SINGLE_FRAMES} --input-mask"),
 }
-FAST = ("masklam",)
-EACH_SCRIPT = [pytest.param(name, marks=() if name in FAST else pytest.mark.slow) for name in SCRIPTS]
 
 
 @pytest.fixture(autouse=True)
@@ -96,7 +96,7 @@ def losses(monkeypatch):
 
 
 @pytest.mark.filterwarnings("ignore:.*copying from a non-meta parameter")
-@pytest.mark.parametrize("script", EACH_SCRIPT)
+@pytest.mark.parametrize("script", SCRIPTS)
 def test_the_papers_size_on_a_fake_gpu(script, paper_data, losses):
     stages, flags = SCRIPTS[script]
     if script == "laof":
@@ -157,7 +157,7 @@ def graphs(monkeypatch):
     return graphs
 
 
-@pytest.mark.parametrize("script", EACH_SCRIPT)
+@pytest.mark.parametrize("script", SCRIPTS)
 def test_each_stage_compiles_to_one_graph(script, data_dir, folder, graphs):
     stages, flags = SCRIPTS[script]
     Path("raft.pth").symlink_to(folder / "raft.pth")
@@ -167,7 +167,6 @@ def test_each_stage_compiles_to_one_graph(script, data_dir, folder, graphs):
     assert len(graphs) == stages
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("script", LAPTOP)
 def test_each_stage_of_the_laptop_flags_compiles_to_one_graph(script, data_dir, graphs):
     stages, flags = LAPTOP[script]

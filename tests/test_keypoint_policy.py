@@ -35,6 +35,8 @@ from reports.paper import DMW
 from reports.runs import read_runs
 from trained.control import Controller, scene_of
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[1]
 
 
@@ -242,7 +244,6 @@ def test_the_policy_does_not_clone_detours(cloned):
     assert cloned.t[cloned.t >= 1067].tolist() == [1067, 1068, 1069, 1070]
 
 
-@pytest.mark.slow
 def test_recordings_are_aligned_and_their_pauses_are_left_out(tmp_path, capsys):
     rng = np.random.default_rng(0)
     line = np.linspace(-0.9, 0.9, 12)[:, None]
@@ -283,7 +284,6 @@ def test_recordings_are_aligned_and_their_pauses_are_left_out(tmp_path, capsys):
     assert Controller(folder_of(replace(args, variant="all")))(episodes[0]["video/observation"][0]).shape == (2,)
 
 
-@pytest.mark.slow
 def test_the_keypoints_of_recordings_learn_to_stay_when_the_camera_changes(tmp_path):
     rng = np.random.default_rng(0)
     episodes = [desk.episode(desk.wander(rng, 20), rng) for _ in range(7)]
@@ -304,7 +304,6 @@ def test_the_keypoints_of_recordings_learn_to_stay_when_the_camera_changes(tmp_p
     assert displacement(args) < 0.7 * displacement(replace(args, variant="off", keypoints_consistency=0))
 
 
-@pytest.mark.slow
 def test_a_resumed_run_without_true_actions_ends_with_the_same_bits(first, tmp_path, monkeypatch):
     whole = replace(first, runs_dir=tmp_path / "whole", keypoints_updates=20, policy_updates=20, log_every=10)
     keypoint_policy.main(whole)
@@ -328,7 +327,6 @@ def test_a_resumed_run_without_true_actions_ends_with_the_same_bits(first, tmp_p
     assert same_weights(args, whole, "policy")
 
 
-@pytest.mark.slow
 def test_labelled_only_sees_no_inferred_action(first):
     dataset = Dataset(first.data_dir, first.env, "train")
     labels.claim(dataset, "zeros", {})
@@ -367,7 +365,6 @@ def test_evaluation_seed_0_plays_the_released_episodes():
     assert len({episode_seed(episode, seed) for episode in range(50) for seed in range(4)}) == 200
 
 
-@pytest.mark.slow
 def test_the_shipped_policy_pushes(tmp_path, capsys):
     assert sum(path.stat().st_size for path in (ROOT / "pretrained").glob("*.pt")) < 3e6
     demo.main(demo.Args(video=tmp_path / "demo.mp4", episodes=4))
@@ -397,7 +394,6 @@ def test_the_benchmarks_commands_are_understood(command):
     assert args.quick or args.laptop
 
 
-@pytest.mark.slow
 def test_benchmark_from_rendering_to_table_and_video(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(ROOT)
     shortcuts.run_scripts_here(monkeypatch, ten_episodes)

@@ -21,6 +21,8 @@ from common.data import Dataset, open_arrays
 from common.masks import dilate
 from extras import labels, pose
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def args(data_dir, tmp_path, monkeypatch):
@@ -196,7 +198,6 @@ def test_latent_actions_of_a_run_are_decoded(args, tmp_path):
         label_actions.main(args)
 
 
-@pytest.mark.slow
 def test_latent_actions_are_read_from_the_runs_render_and_its_labels_are_named(args, tmp_path, capsys):
     flags = "--env planted --stages lam --variant v --lam-updates 2 --no-distractors"
     tiny_runs.run("laom_labels", tmp_path, *flags.split())

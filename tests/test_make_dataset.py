@@ -208,6 +208,7 @@ def test_uncorrelated_noise_is_that_of_released_datasets():
     np.testing.assert_array_equal(list(itertools.islice(make_dataset.ar1_noise(5, 0.2, 0.0, 6), 10)), released)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("noise", "recorded"),
     [
@@ -230,6 +231,7 @@ def test_a_laptop_cheetah_resumes_with_the_noise_that_it_began_with(tmp_path, mo
         make_dataset.main(replace(args, noise_correlation=0.5))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("earlier", ["LAPTOP_TRANSITIONS", "CHEETAH_TRANSITIONS"])
 def test_a_laptop_cheetah_resumes_with_the_size_that_it_began_with(tmp_path, monkeypatch, capsys, earlier):
     monkeypatch.setattr(make_dataset, "in_processes", lambda work, jobs, *_: [work(*job) for job in jobs])
@@ -249,6 +251,7 @@ def test_a_laptop_cheetah_resumes_with_the_size_that_it_began_with(tmp_path, mon
         make_dataset.main(replace(args, train_transitions=15))
 
 
+@pytest.mark.slow
 def test_a_laptop_meta_world_dataset_resumes_as_it_began(tmp_path):
     sizes = {"train_transitions": 2, "test_transitions": 2, "episode_length": 2, "num_videos": 1, "workers": 1}
     args = replace(make_dataset.defaults("reach", False, laptop=True), data_dir=tmp_path, **sizes)

@@ -63,7 +63,10 @@ def whole_run(simulated):
     return run_once
 
 
-@pytest.mark.parametrize("script", SCRIPTS)
+OTHERS_SLOW = [script if script == "masklam" else pytest.param(script, marks=pytest.mark.slow) for script in SCRIPTS]
+
+
+@pytest.mark.parametrize("script", OTHERS_SLOW)
 @pytest.mark.parametrize("env", ["cheetah-run", pytest.param("push", marks=pytest.mark.slow)])
 def test_whole_run(script, env, whole_run):
     run_dir = whole_run(script, env)
@@ -93,9 +96,7 @@ def test_the_loss_of_each_stage_falls(script, whole_run):
         assert losses[-1] < losses[0], stage
 
 
-@pytest.mark.parametrize(
-    "script", [script if script == "masklam" else pytest.param(script, marks=pytest.mark.slow) for script in SCRIPTS]
-)
+@pytest.mark.parametrize("script", OTHERS_SLOW)
 def test_a_killed_run_ends_with_the_same_bits(script, simulated, whole_run):
     """lapo.py is killed in every stage, the others in those that are their own."""
     checkpoints = {"lapo": ["lam.pt", "policy.pt", "decoder-100.pt"], "lapo_slots": ["slots.pt", "lam.pt"]}

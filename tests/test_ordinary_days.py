@@ -14,6 +14,8 @@ import keypoint_policy
 import label_actions
 from trained.control import Controller
 
+pytestmark = pytest.mark.slow
+
 FIRST = "videos day1 --size 32 --masks day1-masks --actions day1-actions"
 RUN = "runs/keypoint_policy/d/v/seed1"
 
@@ -61,7 +63,7 @@ def train():
     [
         ("camera_bumped", "pose"),
         ("darker_day", "pose"),
-        pytest.param("camera_bumped", "learned", marks=pytest.mark.slow),
+        ("camera_bumped", "learned"),
     ],
 )
 def test_the_second_day_gets_the_actions_that_it_would_have_without_the_change(cases, case, code, capsys):
@@ -80,7 +82,6 @@ def test_another_aspect_ratio_is_named(cases, capsys):
     assert "96 by 72, 96 by 54" in warning
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("small_search")
 def test_a_log_of_joint_states_is_said_to_hold_no_motion(cases, capsys):
     cases.action_is_state(Path())
@@ -92,7 +93,6 @@ def test_a_log_of_joint_states_is_said_to_hold_no_motion(cases, capsys):
     assert "hold no motion" in lines[-1]
 
 
-@pytest.mark.slow
 def test_a_policy_starts_although_the_demonstrations_wait_and_holds_still_at_the_goal(cases, capsys):
     cases.idle_start(Path())
     bring(FIRST)
@@ -110,7 +110,6 @@ def test_a_policy_starts_although_the_demonstrations_wait_and_holds_still_at_the
     assert reached >= 8
 
 
-@pytest.mark.slow
 def test_shifted_joint_states_give_a_policy_that_moves(cases, capsys):
     cases.action_is_state(Path())
     bring(f"{FIRST} --action-shift 1")

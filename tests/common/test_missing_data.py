@@ -18,6 +18,8 @@ from common.cli import UserError, env_and_presets, read_json, write_json
 from segmentation.student import Student, save_student
 from segmentation.weights import download
 
+pytestmark = pytest.mark.slow
+
 DATA = Path("data/cheetah-run")
 SMALL = (
     "--num-videos 2 --image-size 32 --episode-length 10 --train-transitions 40 --test-transitions 10 "
@@ -145,7 +147,6 @@ def test_a_refusal_is_short_and_its_command_resumes_the_dataset(tmp_path, monkey
     make_dataset.main(tyro.cli(make_dataset.Args, args=[*words, "--check"], default=default))
 
 
-@pytest.mark.slow
 def test_the_real_scripts_and_sam(tmp_path, monkeypatch):
     try:
         download("no test")

@@ -241,6 +241,7 @@ def test_a_real_robot(tmp_path: Path) -> None:
     assert 1 < np.abs(np.diff(frames, axis=0)).mean() < 20  # it moves, and is no noise
 
 
+@pytest.mark.slow
 def test_killed_and_begun_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It needs no simulator, gives the same bytes as without a kill, and refuses other settings and other videos."""
     for number in range(6):

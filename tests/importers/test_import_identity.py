@@ -28,6 +28,8 @@ from PIL import Image
 
 from common.cli import UserError
 
+pytestmark = pytest.mark.slow
+
 
 def write_take(path, take):
     """A video, or without a suffix a folder of images, whose frames show the numbers from 10 * take on."""

@@ -20,6 +20,8 @@ import make_dataset
 import masklam
 from common.cli import UserError, write_arrays
 
+pytestmark = pytest.mark.slow
+
 
 def parsed(command, monkeypatch):
     """The arguments with which a script would run."""
@@ -70,7 +72,6 @@ def process(*words, **variables):
     return subprocess.run([sys.executable, *words], env=environment, capture_output=True, text=True)
 
 
-@pytest.mark.slow
 def test_sweep_of_a_switch(case, tmp_path):
     case("sweep_of_a_switch")
     sweep = {"MODE": "offline", "SWEEP_ID": "abc", "RUN_ID": "r1", "SWEEP_PARAM_PATH": "point.yaml"}
@@ -99,7 +100,6 @@ def test_paths_may_be_strings(case):
     assert np.load("runs/masklam/d/a/seed1/latents/d/test.npz")["z"].shape == (49, 128)
 
 
-@pytest.mark.slow
 def test_an_interrupt_after_a_run_leaves_ipython_alive(case, tmp_path):
     case("notebook")
     cells = ["import signal; signal.signal(2, signal.default_int_handler)", f"%run mine.py {FAST} --variant a"]
@@ -123,7 +123,6 @@ def test_batch_of_one(case):
     assert not Path("runs").exists()
 
 
-@pytest.mark.slow
 def test_checkpoint_does_not_fit(case):
     case("checkpoint_does_not_fit")
     limit = "import resource, runpy; resource.setrlimit(resource.RLIMIT_FSIZE, (409_600, 409_600))"
@@ -155,7 +154,6 @@ def test_other_working_directory(case, monkeypatch):
             python(command)
 
 
-@pytest.mark.slow
 def test_script_in_subfolder(case):
     if Path(sys.prefix).resolve() != ROOT / ".venv":
         pytest.skip("needs the environment of `make install`")

@@ -12,6 +12,8 @@ from common.cli import UserError
 from common.run.saved_script import modules_of
 from reports.runs import read_runs, with_labels
 
+pytestmark = pytest.mark.slow
+
 RUN = Path("runs/mine/d/a/seed1")
 
 

@@ -14,6 +14,8 @@ from common.data import Dataset
 from common.run import read_metrics
 from reports.tables import compare
 
+pytestmark = pytest.mark.slow
+
 
 def test_dead_training(case, capsys):
     case("dead_training")

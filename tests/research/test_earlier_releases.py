@@ -25,6 +25,8 @@ from common.run import Run
 from trained.control import Controller
 from trained.inference import TrainedRun
 
+pytestmark = pytest.mark.slow
+
 ALL_STAGES = "--stages all --policy-updates 2 --decoder-updates 2"
 
 
@@ -104,7 +106,6 @@ def test_main_returns_on_a_finished_older_run(case, tmp_path, capsys):
             masklam.main(dataclasses.replace(args, **changes))
 
 
-@pytest.mark.slow
 def test_an_unfinished_import_whose_log_has_another_clock(case, tmp_path):
     case("dead_training")
     shutil.rmtree("data")

@@ -14,6 +14,8 @@ from common.data import Dataset
 from common.robot import action_columns
 from segmentation import weights
 
+pytestmark = pytest.mark.slow
+
 GAME = "import_data.py videos game --name d --size 32 --actions game-actions --workers 1"
 
 
@@ -79,7 +81,6 @@ def test_second_camera_stalls(case, cameras, capsys):
     ]
 
 
-@pytest.mark.slow
 def test_agent_enters_late(case, capsys):
     try:
         weights.download()

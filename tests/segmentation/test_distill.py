@@ -18,6 +18,8 @@ from common.data import Dataset, normalise, open_arrays
 from segmentation import augment, distill, labelling, quality, sam, teacher, weights
 from segmentation.student import Student, save_student
 
+pytestmark = pytest.mark.slow
+
 CPU = torch.device("cpu")
 
 
@@ -137,7 +139,6 @@ def remove_masks(data_dir):
         write_arrays(path, {name: array for name, array in open_arrays(path).items() if name != "video/mask"})
 
 
-@pytest.mark.slow
 def test_distillation_resumes_and_uses_neither_true_masks_nor_the_test_split(real_weights, tmp_path):
     one = planted.write(tmp_path / "one", train=3, test=2, length=3, plain=True)
     other = planted.write(tmp_path / "other", train=3, test=4, length=3, plain=True)
@@ -171,7 +172,6 @@ def test_distillation_resumes_and_uses_neither_true_masks_nor_the_test_split(rea
         make_masks.main(replace(args, seed=2))
 
 
-@pytest.mark.slow
 def test_several_boxes_give_the_union_of_their_masks(real_weights):
     predictor = sam.load_predictor(None, 256, CPU)
     frames = torch.full((2, 32, 32, 3), 60, dtype=torch.uint8)
@@ -184,7 +184,6 @@ def test_several_boxes_give_the_union_of_their_masks(real_weights):
     assert distill.agreement(sam.Tracker(predictor, boxes, 32, 1).step(frames) > 0, truth).min() > 0.8
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("real_figures")
 def test_show_boxes_draws_masks_only_with_a_prompt(real_weights, tmp_path):
     remove_masks(planted.write(tmp_path, train=1, test=1, length=2, shards=1, plain=True))

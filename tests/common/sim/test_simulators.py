@@ -81,6 +81,7 @@ def write_clip(folder: Path, *pictures: np.ndarray | int) -> None:
 # --- environments ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["cheetah-run", "humanoid-walk", "push", "window-close"])
 def test_same_seed_same_pixels_and_the_mask_is_the_agent(name):
     env = fast_env(name)
@@ -108,6 +109,7 @@ def test_same_seed_same_pixels_and_the_mask_is_the_agent(name):
         assert changed[mask].mean() > 0.97  # behind a pixel of the agent may be its colour
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["push", "hammer", "box-close", "sweep"])
 def test_the_object_mask_is_what_joints_move_beside_the_robots(name):
     env = fast_env(name)
@@ -125,6 +127,7 @@ def test_the_object_mask_is_what_joints_move_beside_the_robots(name):
         assert changed[mask].mean() > 0.9 and not (mask & observation[f"{render}/mask"]).any()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DCS)
 def test_physics_and_clean_render_are_those_of_the_control_suite(name, monkeypatch):
     from dm_control import suite
@@ -430,6 +433,7 @@ def test_all_tasks_of_meta_world_are_there_with_their_expert():
         assert load_expert(name, "scripted")(np.ones(39, np.float32)).shape == (4,)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("env", OF_PAPER)
 def test_scripted_experts_succeed_with_clipped_actions(env):
     expert, world = load_expert(env, "scripted"), make_env(env, renders=())
