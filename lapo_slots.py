@@ -663,7 +663,8 @@ def rank_slots(
     slots = evaluation.outputs(slots_at_t, train_set, FIELDS, t, device)
     actions, episodes = train_set.rows["action"][t], train_set.episode_of(t)
     folds = GroupKFold(min(args.probe_folds, len(np.unique(episodes))))
-    components = min(args.pca_components, args.slot_dim)
+    fewest_rows = min(len(rows) for rows, _ in folds.split(t, groups=episodes))
+    components = min(args.pca_components, args.slot_dim, fewest_rows)
     pca = PCA(components, svd_solver="covariance_eigh")  # this solver draws no random numbers
     scores = []
     for slot in slots.double().numpy().swapaxes(0, 1):

@@ -1,0 +1,62 @@
+"""Every command of `reproduce.py all --laptop`, at a tiny size and in this process, and then its table of claims."""
+
+import importlib
+import re
+import shlex
+from dataclasses import replace
+
+import pytest
+import shortcuts
+import tyro
+from checkout import ROOT
+
+import reproduce
+from common.cli import env_and_presets
+from reports import claims, overnight
+from reports.runs import read_runs
+
+DATA = "--num-videos 2 --episode-length 16 --train-transitions 48 --test-transitions 32 --image-size 64 --workers 1"
+# Defaults instead of flags, since a run with flags that others lack tests no claim.
+TINY = {"batch_size": 4, "probe_size": 2, "latent_dim": 8, "lam_size": 16, "lam_labels": 20, "flow_transitions": 8}
+TINY |= {f"{stage}_updates": 2 for stage in ("lam", "idm", "slots", "decoder", "policy")}
+TINY |= {"policy_batch_size": 4, "eval_episodes": 2, "eval_steps": 2, "eval_envs": 1, "cpu_bfloat16": False}
+TINY |= {"dino_model": "test_vit", "dino_weights": "random", "dino_image_size": 48}
+TINY |= {"slot_dim": 8, "renderer_dim": 16, "lam_dim": 32}
+
+
+def run_tiny(name, words, raft):
+    module = importlib.import_module(name)
+    usual = module.defaults(*env_and_presets(words, ""))
+    changes = TINY | {"raft_checkpoint": raft}
+    tiny = replace(usual, **{flag: value for flag, value in changes.items() if hasattr(usual, flag)})
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(module, "defaults", lambda *_: tiny)
+        module.main(tyro.cli(module.Args, default=tiny, args=words))
+
+
+@pytest.mark.slow
+def test_the_whole_plan_gives_every_claim_a_figure_on_all_its_tasks(tmp_path, monkeypatch, capsys, folder):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(overnight, "META_WORLD", f"{DATA} --action-noise 0.3")  # or the first actions are constant
+    monkeypatch.setattr(overnight, "CONTROL_SUITE", f"{overnight.CONTROL_SUITE} {DATA} --expert student")
+    monkeypatch.setattr(
+        overnight, "mask_flags", lambda env: ["--student", str(ROOT / "pretrained/cheetah-segmenter.pt")]
+    )
+    for suite in overnight.BUDGETS:
+        monkeypatch.setitem(overnight.BUDGETS, suite, (10, 20, 30))
+    reproduce.main(reproduce.Args("all", laptop=True, dry_run=True, backgrounds="synthetic"), [])
+    planned = 0
+    for command in re.split(r"\n| && ", capsys.readouterr().out.strip()):
+        script, *words = shlex.split(command.replace(" -m ", " "))[1:]
+        name = script.removesuffix(".py")
+        if name.startswith("make_"):
+            shortcuts.python(["python", "-m", name, *words])
+        else:
+            run_tiny(name, words, folder / "raft.pth")
+            planned += 1
+
+    runs = read_runs(overnight.RUNS_DIR)
+    assert len(runs) == planned
+    for claim, ours in zip(claims.CLAIMS, claims.table(runs).ours, strict=True):
+        figures = re.findall(r": -?[\d.]+ \(-?[\d.]+ to -?[\d.]+\)(?:;|$)", ours)
+        assert len(figures) == len(claim.comparisons), ours
