@@ -60,6 +60,14 @@ def test_pairs_are_before_different_clips(data_dir):
     assert evaluation.shares(lambda batch: batch["frames"], test_set, ["frames"], CPU, pairs=40) == {}
 
 
+@pytest.mark.parametrize("pixels", [-3, -1, 0, 1, 3, 20])
+def test_dilation_is_max_pooling_also_at_the_edges_and_of_soft_masks(pixels):
+    masks = torch.rand(2, 3, 1, 12, 16, generator=torch.Generator().manual_seed(0))
+    width, sign = abs(pixels), 1 if pixels > 0 else -1
+    pooled = sign * torch.nn.functional.max_pool2d(sign * masks[:, :, 0], 2 * width + 1, stride=1, padding=width)
+    assert torch.equal(dilate(masks, pixels), pooled[:, :, None])
+
+
 def test_masks_grow_shrink_and_are_hidden():
     masks = torch.zeros(2, 3, 1, 32, 32)
     masks[..., 8:20, 4:24] = 1
