@@ -32,10 +32,14 @@ def origin(folder: Path) -> dict[str, Any]:
     return {"commit": last["commit"], "machine": last["machine"]}
 
 
+def setup(notes: list[str]) -> list[str]:
+    """The notes on how stage 1 was set up: not those on how it ended, or on the labels of a later policy."""
+    return [note for note in notes if note not in ("dead", "collapsed") and not note.startswith("labels=")]
+
+
 def identity(run: dict[str, Any]) -> str:
-    """What a recorded run shares only with its repetition. A policy adds a note on its labels to the same run."""
-    notes = [note for note in run["notes"] if note not in ("dead", "collapsed") and not note.startswith("labels=")]
-    return str([run["script"], run["env"], run["render"], notes, run["settings"], run["seed"]])
+    """What a recorded run shares only with its repetition."""
+    return str([run["script"], run["env"], run["render"], setup(run["notes"]), run["settings"], run["seed"]])
 
 
 def write(runs: pd.DataFrame, data_dir: Path, path: Path = RECORD) -> None:
@@ -64,7 +68,7 @@ def beside(runs: pd.DataFrame, path: Path = RECORD) -> pd.DataFrame:
     """The recorded rows of the main table for the tasks and renders of these runs, each with the note `recorded`."""
     ours = read(path).merge(runs[["env", "render"]].drop_duplicates())
     ours = ours.loc[[all(setting.startswith("mask-source=") for setting in each) for each in ours.settings]]
-    ours = ours.loc[[notes == ["laptop"] for notes in ours.notes]]
+    ours = ours.loc[[setup(notes) == ["laptop"] for notes in ours.notes]]
     return ours.assign(notes=[[*notes, "recorded"] for notes in ours.notes])
 
 

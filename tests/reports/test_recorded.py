@@ -50,6 +50,15 @@ def test_a_new_method_stands_beside_the_main_table_alone(tmp_path):
     assert not any("w/" in name or "idm-mask" in name for name in names)
 
 
+@pytest.mark.parametrize("note", ["dead", "collapsed", "labels=250"])
+def test_a_recorded_row_stands_beside_a_new_method_however_it_ended(tmp_path, note):
+    write_run(tmp_path, "mine", 0.4321)
+    lapo = {"script": "lapo", "env": "push", "render": "distractors", "settings": [], "notes": ["laptop", note]}
+    write_json(tmp_path / "record.json", {"runs": [lapo]})
+    ours = recorded.beside(read_runs(tmp_path), tmp_path / "record.json")
+    assert ours.notes.tolist() == [["laptop", note, "recorded"]]
+
+
 def test_a_second_render_makes_no_other_dataset(tmp_path):
     write_run(tmp_path, "lapo", 0.5)
     write_run(tmp_path, "masklam", 0.1, renders=("clean", "distractor"))
