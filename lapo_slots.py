@@ -158,9 +158,11 @@ class Args:
     slots_batch_size: int | None = field(default=None, kw_only=True)
     """slots: clips in one update; None: --batch-size"""
     dino_blocks: int | None = field(default=None, kw_only=True)
-    """keep only the first so many blocks of DINOv2, at least 2; None: all"""
+    """keep only the first so many blocks of DINOv2; None: all"""
     standardize_features: bool = field(default=False, kw_only=True)
     """give each feature a mean of 0 and a variance of 1 over the patches of a frame"""
+    latent_gelu: bool = field(default=False, kw_only=True)
+    """z ends in LayerNorm and GELU, as with MaskLAM's --frame-codes: a linear probe reads more from a wide one"""
     # --- end method ---
     probe_size: int = 10_000
     """transitions of each split for the NMSE during stage 1; before and after ten times as many, which lowers it"""
@@ -234,9 +236,12 @@ QUICK |= {"batch_size": 32, "decoder_updates": 2000, "num_labels": (5000,), "pro
 QUICK |= {"slots_batch_size": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = {name: value for name, value in QUICK.items() if name.startswith(("dino", "slot", "renderer", "lam_"))}
-LAPTOP_LAM |= {"dino_blocks": 2, "standardize_features": True, "num_slots": 4, "renderer_dim": 128}
-LAPTOP_LAM |= {"slots_updates": 1500, "slots_lr": 2e-3, "slots_clip": math.inf, "lam_lr": 1e-3}
-LAPTOP_SUITES = {"dmw": {"lam_labels": 2000}}  # no more than the decoder gets
+LAPTOP_LAM |= {"dino_blocks": 1, "standardize_features": True, "num_slots": 4, "renderer_dim": 128}
+LAPTOP_LAM |= {"slots_updates": 1500, "slots_lr": 2e-3, "slots_clip": math.inf, "lam_lr": 1e-3, "latent_gelu": True}
+LAPTOP_SUITES = {  # MaskLAM's z; no more labels than the decoder gets; room for the features of 50,000 frames
+    "dcs": {"latent_dim": 1024, "probe_size": 2400, "cache_gb": 5.0},
+    "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_labels": 2000},
+}
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
@@ -416,9 +421,11 @@ class Dino:
                 ) from error
         if not pretrained:
             print(f"{args.dino_model} has random weights, to try the code: the results say nothing about the method")
-        if args.dino_blocks is not None and not 2 <= args.dino_blocks <= len(vit.blocks):
-            raise UserError(f"--dino-blocks {args.dino_blocks}: take 2 to {len(vit.blocks)} of {args.dino_model}")
+        if args.dino_blocks is not None and not 1 <= args.dino_blocks <= len(vit.blocks):
+            raise UserError(f"--dino-blocks {args.dino_blocks}: take 1 to {len(vit.blocks)} of {args.dino_model}")
         vit.blocks = vit.blocks[: args.dino_blocks]
+        if len(vit.blocks) == 1:  # the keys need the last block's input, which timm gives only as another's output
+            vit.blocks.insert(0, nn.Identity())
         self.standardize = args.standardize_features
         device = get_device(args.device)
         self.vit = vit.eval().requires_grad_(False).to(device)
@@ -436,10 +443,13 @@ class Dino:
         )
         # Each patch has its own query, key and value, so the last block's can be computed again from its input.
         last = self.vit.blocks[-1]
-        keys = last.attn.qkv(last.norm1(before))[..., self.dim : 2 * self.dim]
+        key_layer = [tensor[self.dim : 2 * self.dim] for tensor in last.attn.qkv.parameters()]  # weight and bias
+        keys = F.linear(last.norm1(before), *key_layer)
         output = output.float()
         if self.standardize:  # an early block's features are small, and a few of them dominate
-            output = (output - output.mean(1, keepdim=True)) / (output.std(1, keepdim=True) + 1e-6)
+            output = output - output.mean(1, keepdim=True)
+            variance = output.square().sum(1, keepdim=True) / (self.patches - 1)  # `std` is slow along this axis
+            output = output / (variance.sqrt() + 1e-6)
         return output.unflatten(0, frames.shape[:-3]), keys.float().unflatten(0, frames.shape[:-3])
 
 
@@ -570,6 +580,8 @@ class LatentActionModel(nn.Module):
         self.dino = Dino(args)
         self.slots = VideoSaur(args, self.dino.patches, self.dino.dim)
         self.idm = ResidualMLP(2 * args.slot_dim, args.lam_dim, args.lam_blocks, args.latent_dim)
+        if args.latent_gelu:
+            self.idm = nn.Sequential(self.idm, nn.LayerNorm(args.latent_dim, elementwise_affine=False), nn.GELU())
         self.fdm = ResidualMLP(args.slot_dim + args.latent_dim, args.lam_dim, args.lam_blocks, args.slot_dim)
 
     def apply(self, function: Callable[[nn.Module], None]) -> LatentActionModel:
@@ -946,6 +958,8 @@ def main(args: Args) -> None:
             share_frames(dataset, features, args.shared_cache_dir, settings, device)
     elif "slots" not in run.result:
         cache(train_set, features, (2, model.dino.patches, model.dino.dim))
+    rank = partial(rank_slots, model, train_set, labelled, args, device)
+    run.once("untrained_slots", rank)  # the control of this stage: that of the next one has the trained slots
     slots_args = replace(args, batch_size=args.slots_batch_size or args.batch_size)
     clips = partial(batches, FIELDS, batch_size=slots_args.batch_size)
     train(run, slots_args, "slots", model.slots, partial(slots_loss, model, args=args), clips)
@@ -953,7 +967,7 @@ def main(args: Args) -> None:
     # Then the slot that tells most about the actions becomes the first one. From here on each frame is seen on its own:
     # a slot's number means the same in all frames because all start from the same learned slots, and a model of clips
     # has not learned to follow objects through a whole episode.
-    run.once("slots", partial(rank_slots, model, train_set, labelled, args, device))
+    run.once("slots", rank)
     model.slots.initial.data = model.slots.initial[run.result["slots"]["order"]].detach()
     pictures.held_out(run.dir / "slots.png", partial(attended, model, args=args), test_set, FIELDS, device)
     if test_set.has_masks:

@@ -265,3 +265,16 @@ def learns_the_agent(seed):
 def test_slots_learn_to_separate_a_planted_agent():
     """The agent may switch slots between frames, as in the paper. Training is chaotic, so it gets three attempts."""
     assert any(learns_the_agent(seed) for seed in (4, 3, 2))
+
+
+def test_the_slots_have_a_control_that_their_training_does_not_change(tmp_path, monkeypatch):
+    planted.write(tmp_path / "data", train=4, test=2, length=10)
+    flags = "--env planted --lam-labels 40 --slots-updates 2 --batch-size 4 --pca-components 2 --stages lam".split()
+    monkeypatch.setattr(lapo_slots.pictures, "held_out", lambda *args: None)
+    results = []
+    for rate in ("0", "0.1"):
+        run("lapo_slots", tmp_path, *flags, "--lam-updates", "1", "--slots-lr", rate, "--variant", rate)
+        results.append(read_json(tmp_path / f"runs/lapo_slots/planted/{rate}/seed1/result.json"))
+    still, trained = results
+    assert trained["untrained_slots"]["nmse"] == pytest.approx(still["slots"]["nmse"])
+    assert trained["untrained_slots"]["nmse"] != pytest.approx(trained["slots"]["nmse"])

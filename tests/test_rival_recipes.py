@@ -18,6 +18,7 @@ from common.data import Dataset
 from trained.inference import TrainedRun
 
 CPU = torch.device("cpu")
+TOY_DINO = {"dino_model": "test_vit", "dino_weights": "random", "dino_image_size": 48, "device": "cpu"}
 
 
 class Difference(torch.nn.Module):
@@ -114,25 +115,41 @@ def test_laofs_small_flow_decoder_learns_the_flow_inside_the_mask_alone():
 
 
 def dino(**changes):
-    small = {"dino_model": "test_vit", "dino_weights": "random", "dino_image_size": 48, "device": "cpu"}
-    return lapo_slots.Dino(lapo_slots.Args(**small | changes))
+    return lapo_slots.Dino(lapo_slots.Args(**TOY_DINO | changes))
 
 
-def test_slots_can_take_an_early_blocks_features_and_standardize_them():
+@pytest.mark.parametrize("blocks", [1, 2])
+def test_slots_can_take_an_early_blocks_features_and_standardize_them(blocks):
     whole, frames, seen = dino(), torch.rand(2, 3, 32, 32) - 0.5, []
-    whole.vit.blocks[1].register_forward_hook(lambda module, inputs, output: seen.append(output[:, 1:]))
+    block = whole.vit.blocks[blocks - 1]
+    for layer in (block.attn.qkv, block):
+        layer.register_forward_hook(lambda module, inputs, output: seen.append(output[:, 1:]))
     whole(frames)
-    early, keys = dino(dino_blocks=2)(frames)
-    torch.testing.assert_close(early, seen[0])
-    standardized, same_keys = dino(dino_blocks=2, standardize_features=True)(frames)
+    early, keys = dino(dino_blocks=blocks)(frames)
+    torch.testing.assert_close(keys, seen[0].chunk(3, dim=-1)[1])
+    torch.testing.assert_close(early, seen[1])
+    standardized, same_keys = dino(dino_blocks=blocks, standardize_features=True)(frames)
     torch.testing.assert_close(same_keys, keys)
     expected = F.instance_norm(early.mT, eps=1e-12).mT * (8 / 9) ** 0.5  # of nine patches
     torch.testing.assert_close(standardized, expected, atol=1e-3, rtol=0)
 
 
-@pytest.mark.parametrize("blocks", [1, 99])
+def test_the_wide_z_of_slots_spans_more_dimensions_than_its_idm_has_hidden_units():
+    _, model = build(lapo_slots, **TOY_DINO, slot_dim=8, lam_dim=16, latent_dim=64)
+    z = model.double().infer(torch.randn(200, 7, 8, dtype=torch.float64))
+    assert torch.linalg.matrix_rank(z) == 64
+
+
+@pytest.mark.parametrize("env", ["cheetah-run", "push"])
+def test_all_methods_have_one_width_of_z_and_one_probe(env):
+    scripts = map(importlib.import_module, ["masklam", "lapo", "laom_labels", "laof", "lapo_slots"])
+    presets = [script.defaults(env, False, laptop=True) for script in scripts]
+    assert len({(args.latent_dim, args.probe_size) for args in presets}) == 1
+
+
+@pytest.mark.parametrize("blocks", [0, 99])
 def test_a_number_of_blocks_that_dino_lacks_is_refused(blocks):
-    with pytest.raises(UserError, match=f"--dino-blocks {blocks}: take 2 to"):
+    with pytest.raises(UserError, match=f"--dino-blocks {blocks}: take 1 to"):
         dino(dino_blocks=blocks)
 
 
