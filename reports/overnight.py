@@ -34,6 +34,7 @@ MASK_MINUTES = {"dcs": 9, "dmw": 3}
 STAGE_1_MINUTES = 8
 SLOWER_STAGE_1 = {"laof.py": 9, "lapo_slots.py": 14, "baselines.bc": 0, "baselines.idm": 0}
 POLICY_MINUTES = {"dcs": 19, "dmw": 10}  # for each label budget
+IDM_MINUTES = {"dcs": 11, "dmw": 41}  # the supervised IDM learns anew from each budget, on frames of the stored size
 GIGABYTES = {"dcs": 0.8, "dmw": 1.3}  # for each render
 
 
@@ -100,4 +101,5 @@ def core_minutes(command: str) -> int:
         return MASK_MINUTES[suite]
     policies = len(BUDGETS[suite]) if "--num-labels" in words else int("--stages" not in words)
     stage_1 = SLOWER_STAGE_1.get(script, SLOWER_STAGE_1.get(f"{script}.py", STAGE_1_MINUTES))
-    return stage_1 + policies * POLICY_MINUTES[suite]
+    idm = IDM_MINUTES[suite] if script == "baselines.idm" else 0
+    return stage_1 + policies * (idm + POLICY_MINUTES[suite])

@@ -45,6 +45,11 @@ def test_no_frame_is_tracked_and_all_methods_have_one_policy(tmp_path, capsys):
     assert len(planned(capsys, "main-table", ["push"], ["LAPO"], seeds=2, data_dir=tmp_path)[0]) == 1 + 2
 
 
+def test_the_cost_counts_a_supervised_idm_for_each_budget(tmp_path, capsys):
+    (_, bc, idm), _ = planned(capsys, "label-budget", ["push"], ["BC", "IDM"], data_dir=tmp_path)
+    assert overnight.core_minutes(idm) - overnight.core_minutes(bc) == 3 * overnight.IDM_MINUTES["dmw"]
+
+
 def test_it_runs_on_all_cores_unless_asked_for_something_else(monkeypatch):
     monkeypatch.setattr(reproduce, "cpu_count", lambda: 6)
     args = Args("all", laptop=True)
