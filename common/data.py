@@ -359,7 +359,7 @@ def random_rows(tensors: Batch, *, batch_size: int, seed: int, device: torch.dev
     rows = len(next(iter(tensors.values())))
     for number in itertools.count(start):
         chosen = torch.from_numpy(np.random.default_rng([seed, number]).integers(rows, size=batch_size)).to(device)
-        yield {name: tensor[chosen] for name, tensor in tensors.items()}
+        yield {name: tensor.index_select(0, chosen) for name, tensor in tensors.items()}  # faster than indexing
 
 
 def normalise(frames: torch.Tensor, max_size: int | None = None) -> torch.Tensor:
