@@ -959,7 +959,8 @@ def main(args: Args) -> None:
     elif "slots" not in run.result:
         cache(train_set, features, (2, model.dino.patches, model.dino.dim))
     rank = partial(rank_slots, model, train_set, labelled, args, device)
-    run.once("untrained_slots", rank)  # the control of this stage: that of the next one has the trained slots
+    if "slots" not in run.result:  # a converted run has only its trained slots
+        run.once("untrained_slots", rank)  # the control of this stage: that of the next one has the trained slots
     slots_args = replace(args, batch_size=args.slots_batch_size or args.batch_size)
     clips = partial(batches, FIELDS, batch_size=slots_args.batch_size)
     train(run, slots_args, "slots", model.slots, partial(slots_loss, model, args=args), clips)
