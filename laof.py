@@ -563,7 +563,8 @@ def flow_batches(
     """Batches from --flow-transitions transitions, whose flow is computed before the first one."""
 
     def flow(batch: Batch) -> Tensor:
-        return flow_picture(model.raft[0], model_inputs(batch, args), args)
+        parts = model_inputs(batch, args).split(16)  # with more, a CPU faults RAFT's activations in again each time
+        return torch.cat([flow_picture(model.raft[0], part, args) for part in parts])
 
     t = train_set.some(args.flow_transitions)
     rows = train_set.batch(t, None, FIELDS)
