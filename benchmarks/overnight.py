@@ -1,4 +1,4 @@
-"""Adds the finished runs of reproduce.py --laptop to the record, and makes the manual's figure and table from it.
+"""Adds the finished runs of reproduce.py --laptop to the record, and makes the manual's figure and tables from it.
 
 python -m benchmarks.overnight
 """
@@ -8,10 +8,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
+import pandas as pd
 import tyro
 
 from common.cli import start_script
 from reports import claims, overnight, recorded
+from reports.averages import over_seeds, paper_numbers
+from reports.paper import METHODS, SUITES
 from reports.plots import against_paper
 from reports.runs import read_runs, with_labels, without_shared
 
@@ -22,13 +25,32 @@ class Args:
     runs_dir: Path = overnight.RUNS_DIR
     record: Path = recorded.RECORD
     figure: Path = Path("docs/nmse.png")
+    allow_other_frames: bool = False
+    """add runs whose frames differ from the record's, as the Control Suite's do by another processor's rounding"""
+
+
+def suite_means(runs: pd.DataFrame) -> str:
+    """NMSE under distractors beside its control and the paper's, in Markdown, of methods that have a whole suite."""
+    runs = with_labels(without_shared(runs)[0]).query("render == 'distractors'")
+    runs = runs.assign(method=runs.method.str.removesuffix("-distilled"))
+    paper = paper_numbers("nmse", runs)
+    paper["method"] = paper.method.str.removesuffix(", paper")
+    ours, untrained = (over_seeds(runs, metric, ["method"]) for metric in ("nmse", "nmse untrained"))
+    columns = []
+    for envs, suite in zip(SUITES.values(), ("Control Suite", "Meta-World")):
+        for title, tasks in {suite: ours, "untrained": untrained, "paper's": paper}.items():
+            by_task = tasks.pivot(index="method", columns="env", values="mean").reindex(index=METHODS, columns=envs)
+            columns.append(by_task.mean(axis="columns", skipna=False).rename(title))
+    table = pd.concat(columns, axis="columns")
+    table = table[table.untrained.notna().any(axis="columns")]
+    return table.map("{:.3f}".format).replace("nan", "").to_markdown(disable_numparse=True)
 
 
 def main(args: Args) -> None:
-    recorded.write(read_runs(args.runs_dir), args.data_dir, args.record)
+    recorded.write(read_runs(args.runs_dir), args.data_dir, args.record, args.allow_other_frames)
     runs = recorded.read(args.record)
     against_paper(with_labels(without_shared(runs)[0]), args.figure)
-    print(claims.markdown(runs))
+    print(claims.markdown(runs), suite_means(runs), sep="\n\n")
     print(f"\n{len(runs)} runs, {runs.core_minutes.sum() / 60:.1f} core-hours without their data and masks")
 
 

@@ -16,6 +16,7 @@ from reports.runs import METRICS
 RECORD = Path(__file__).with_name("recorded_runs.json")
 COLUMNS = ["script", "suite", "env", "render", "seed", "settings", "notes", "core_minutes", "policies", "idm_nmse"]
 COLUMNS += [*METRICS, "nmse untrained", "nmse_without_future", "return", "success_rate"]
+COLUMNS += ["slot_nmse", "slot_nmse untrained", "frames"]  # a run has `frames` if they are not its task's first ones
 
 
 def fingerprint(data_dir: Path, env: str) -> str:
@@ -42,16 +43,21 @@ def identity(run: dict[str, Any]) -> str:
     return str([run["script"], run["env"], run["render"], setup(run["notes"]), run["settings"], run["seed"]])
 
 
-def write(runs: pd.DataFrame, data_dir: Path, path: Path = RECORD) -> None:
+def write(runs: pd.DataFrame, data_dir: Path, path: Path = RECORD, allow_other_frames: bool = False) -> None:
     """Adds rows of `read_runs` to the record, so that the plan can run in parts. A repeated run replaces its row."""
     record = read_json(path) if path.exists() else {"frames": {}, "runs": []}
+    other = {}
     for env in sorted(set(runs.env)):
         frames = fingerprint(data_dir, env)
         if record["frames"].setdefault(env, frames) != frames:
-            raise UserError(f"{data_dir / env} has other frames than the runs in {path}; take another --record")
-    rows = json.loads(
-        runs.assign(settings=runs.settings.map(sorted)).reindex(columns=COLUMNS).to_json(orient="records")
-    )
+            other[env] = frames
+        if env in other and not allow_other_frames:
+            raise UserError(
+                f"{data_dir / env} has other frames than the runs in {path}; take another --record, "
+                "or add --allow-other-frames if only the processor that rendered them differs"
+            )
+    runs = runs.assign(settings=runs.settings.map(sorted), frames=runs.env.map(other))
+    rows = json.loads(runs.reindex(columns=COLUMNS).to_json(orient="records"))
     known = [{name: value for name, value in row.items() if value is not None} for row in rows]
     added = [row | origin(folder) for row, folder in zip(known, runs.folder)]
     merged = {identity(run): run for run in record["runs"] + added}
@@ -74,14 +80,15 @@ def beside(runs: pd.DataFrame, path: Path = RECORD) -> pd.DataFrame:
 
 def other_frames(data_dir: Path, envs: list[str], path: Path = RECORD) -> list[str]:
     """A line for each task whose dataset is not that of the recorded runs."""
-    frames = read_json(path)["frames"]
+    record = read_json(path)
+    known = {(run["env"], run.get("frames", record["frames"][run["env"]])) for run in record["runs"]}
     lines = []
     for env in envs:
         if not (data_dir / env / "meta.json").exists():
             lines.append(f"{data_dir / env} is missing, so its frames were not compared with the recorded runs'.")
-        elif fingerprint(data_dir, env) != frames[env]:
+        elif (env, fingerprint(data_dir, env)) not in known:
             lines.append(
-                f"{data_dir / env} has other frames than the recorded runs, whose DAVIS is reduced. For equal data, "
-                "run those rows too, such as --methods LAPO MaskLAM@SAM-distilled."
+                f"{data_dir / env} has other frames than the recorded runs: their DAVIS is reduced, and processors "
+                "round differently. For equal data, run those rows too, such as --methods LAPO MaskLAM@SAM-distilled."
             )
     return lines

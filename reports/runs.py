@@ -64,6 +64,12 @@ def describe_code(script: Path) -> dict[str, Any]:
     return {"code": hashlib.sha256(code.encode()).hexdigest(), "is_released": all(map(is_released, files))}
 
 
+def best_slot(ranking: Any) -> float | None:
+    """The lowest NMSE in a ranking of LAPO-Slots. A user's script may have something else under that name."""
+    scores = ranking.get("nmse") if isinstance(ranking, dict) else None
+    return min(scores, default=None) if isinstance(scores, list) else None
+
+
 def read_run(folder: Path) -> dict[str, Any]:
     """A run as a row of a table. UserError if it has neither a latent action model nor a policy yet."""
     path = folder / "result.json"
@@ -129,6 +135,8 @@ def read_run(folder: Path) -> dict[str, Any]:
         "core_minutes": result.get("core_minutes"),
         "idm_nmse": result.get(f"idm-{labels}", {}).get("nmse"),
         "idm_nmse_reason": result.get(f"idm-{labels}", {}).get("nmse_reason"),
+        "slot_nmse": best_slot(result.get("slots")),
+        "slot_nmse untrained": best_slot(result.get("untrained_slots")),
         "policies": [{"labels": labels, **policy} for labels, policy in policies.items()],
         "curve": [line | {"samples": line["step"] * args["batch_size"]} for line in metrics if "nmse" in line],
         **{name: args.get(name.replace("-", "_")) for name in SWEEPS},

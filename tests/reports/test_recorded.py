@@ -1,5 +1,6 @@
 """The record of our runs of reproduce.py --laptop: the manual's table of claims, and rows beside a user's."""
 
+import json
 import re
 import shutil
 
@@ -9,8 +10,10 @@ import planted
 import pytest
 from checkout import ROOT
 
+from benchmarks.overnight import suite_means
 from common.cli import UserError, read_json, write_json
 from reports import claims, recorded
+from reports.paper import DCS
 from reports.runs import read_runs
 from reports.summary import summary
 
@@ -29,9 +32,19 @@ def write_run(runs_dir, script, nmse, renders=("distractor",)):
     (folder / "metrics.jsonl").touch()
 
 
-def test_the_manuals_table_of_claims_is_the_records():
-    expected = cells(claims.markdown(recorded.read()))
+def test_the_manuals_first_tables_are_the_records():
+    expected = cells(claims.markdown(recorded.read())) + cells(suite_means(recorded.read()))
     assert cells((ROOT / "docs/results.md").read_text())[: len(expected)] == expected
+
+
+def test_a_suites_mean_weighs_tasks_alike_and_needs_all_of_them(tmp_path):
+    usual = {"render": "distractors", "settings": [], "notes": ["laptop"], "nmse untrained": 1, "suite": "DCS"}
+    runs = [usual | {"script": "laof", "env": env, "nmse": 0.2} for env in DCS]
+    runs += [runs[0] | {"nmse": 1.0, "seed": 2}, runs[0] | {"nmse": 9, "render": "clean"}]
+    runs += [runs[0] | {"script": "lapo"}, runs[0] | {"env": "push", "suite": "DMW"}]
+    write_json(tmp_path / "record.json", {"runs": runs})
+    _, row = cells(suite_means(recorded.read(tmp_path / "record.json")))
+    assert row[1:7] == ["LAOF", "0.300", "1.000", "0.506", "", ""]
 
 
 def test_the_readmes_verdicts_are_the_records():
@@ -102,3 +115,18 @@ def test_a_record_keeps_its_runs_and_tells_other_frames(tmp_path, data_dir):
     with pytest.raises(UserError, match="other frames than the runs in"):
         recorded.write(runs, data_dir, path)
     assert path.read_text() == before
+
+    write_run(tmp_path / "later", "masklam", 0.1)
+    recorded.write(read_runs(tmp_path / "later"), data_dir, path, allow_other_frames=True)
+    assert [run.get("frames") for run in read_json(path)["runs"]] == [None, recorded.fingerprint(data_dir, "push")]
+    assert read_json(path)["frames"] == json.loads(before)["frames"]
+    assert recorded.other_frames(data_dir, ["push"], path) == []
+
+
+def test_a_record_has_the_best_slot_before_and_after_training(tmp_path, data_dir):
+    write_run(tmp_path / "runs", "lapo_slots", 0.5)
+    (path,) = tmp_path.glob("runs/**/result.json")
+    write_json(path, read_json(path) | {"slots": {"nmse": [0.6, 0.3]}, "untrained_slots": {"nmse": [0.8, 0.9]}})
+    recorded.write(read_runs(tmp_path / "runs"), data_dir, tmp_path / "record.json")
+    (run,) = read_json(tmp_path / "record.json")["runs"]
+    assert (run["slot_nmse"], run["slot_nmse untrained"]) == (0.3, 0.8)
