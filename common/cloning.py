@@ -127,6 +127,15 @@ def policy_frames(dataset: Dataset, index: np.ndarray, args: Any, pin: bool = Fa
     return both
 
 
+def roll(frames: np.ndarray, shifts: np.ndarray) -> None:
+    """Shifts clips (B, F, H, W, C) cyclically in place, down and right by (B, 2); faster than np.roll of each."""
+    height, width = frames.shape[2:4]
+    margin = int(abs(shifts).max())
+    padded = np.pad(frames, [(0, 0), (0, 0), (margin, margin), (margin, margin), (0, 0)], mode="wrap")
+    for clip, source, (top, left) in zip(frames, padded, (margin - shifts).tolist()):
+        clip[:] = source[:, top : top + height, left : left + width]
+
+
 def clips(dataset: Dataset, actions: np.ndarray, args: Any, device: torch.device, start: int) -> Iterator[Batch]:
     """Endless batches of random clips from number `start` on, with about --batch-size actions in all.
 
@@ -147,8 +156,7 @@ def clips(dataset: Dataset, actions: np.ndarray, args: Any, device: torch.device
         action = np.where((now == t[:, None] + steps)[..., None], actions[now], np.float32("nan"))
         frames = policy_frames(dataset, index, args, pin=device.type == "cuda")
         if shift:
-            for clip in frames.numpy():
-                clip[:] = np.roll(clip, rng.integers(-shift, shift + 1, 2), axis=(1, 2))
+            roll(frames.numpy(), rng.integers(-shift, shift + 1, (count, 2)))
         return {"frames": frames, "action": torch.from_numpy(action)}
 
     return ahead(load, itertools.count(start), device)

@@ -6,6 +6,7 @@ A policy that sees the backgrounds memorizes them, and one that sees only the ag
 from __future__ import annotations
 
 import copy
+import functools
 from pathlib import Path
 
 import numpy as np
@@ -53,6 +54,12 @@ def with_masks_of(segmenter: Student, dataset: Dataset) -> Dataset:
     return segmented
 
 
+@functools.lru_cache(maxsize=1)
+def with_saved_masks(saved: Path, dataset: Dataset, device: torch.device) -> Dataset:
+    """`with_masks_of` a run's saved segmenter, computed once for all its label budgets."""
+    return with_masks_of(load_student(saved, device), dataset)
+
+
 def distilled_student(dataset: Dataset) -> Path | None:
     """The file of the student that made a dataset's masks from the stored frames, if there is one."""
     path = dataset.folder.parent / f"{dataset.mask_source}.{dataset.render}.pt"
@@ -87,8 +94,9 @@ class Foreground(nn.Module):
                 student = Student(dataset.image_size).to(self.scenery.device)
                 fit(student, dataset.read("frames", index)[:, 0], masks, updates, "segmenter")
             save_student(student, saved)
+            with_saved_masks.cache_clear()
         self.segmenter = load_student(distilled or saved, self.scenery.device)
-        return dataset if distilled else with_masks_of(self.segmenter, dataset)
+        return dataset if distilled else with_saved_masks(saved, dataset, self.scenery.device)
 
     @torch.no_grad()
     def segment(self, frames: Tensor) -> Tensor:

@@ -44,7 +44,11 @@ DEAD_GRADIENT = 1e-12  # a norm far below the epsilon of AdamW, so that no weigh
 
 def seed_update(seed: int, step: int) -> None:
     """Seeds torch for one update. The two numbers are hashed, since the CPU generator keeps only 32 bits of a seed."""
-    torch.manual_seed(int(np.random.SeedSequence([seed, step]).generate_state(1, np.uint64)[0]))
+    hashed = int(np.random.SeedSequence([seed, step]).generate_state(1, np.uint64)[0])
+    if torch.accelerator.is_available():
+        torch.manual_seed(hashed)
+    else:  # torch.manual_seed formats a stack trace for each absent backend, a tenth of a small network's update
+        torch.default_generator.manual_seed(hashed)
 
 
 def difference(args: Any, default: Any) -> str:
