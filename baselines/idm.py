@@ -21,12 +21,12 @@ import tyro
 from baselines import arguments, skeleton
 from baselines.supervised import Policy, fit, labelled_batches, open_labelled
 from common import cloning, evaluation, pictures
-from common.cli import env_and_presets
+from common.cli import UserError, env_and_presets
 from common.data import Batch, Dataset, normalise, shuffled
 from common.device import get_device
-from common.masks import unpack_masks
+from common.masks import resize, unpack_masks
 from common.run import Run, read_metrics
-from common.tasks import is_meta_world
+from common.tasks import TASKS, is_meta_world
 
 
 @dataclass
@@ -45,6 +45,8 @@ class Args(arguments.Args):
     """the IDM's NMSE is measured on ten times as many held-out transitions, like the methods' final NMSE"""
     input_mask: bool = False
     """the IDM sees only the agent, as --mask-source has it, in the seven frames from t-2 to t+4"""
+    idm_size: int | None = None
+    """the IDM sees larger frames averaged down to so many pixels, a multiple of 8"""
 
 
 def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
@@ -55,8 +57,10 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
         changes |= {"idm_epochs": 4, "idm_lr": 3e-4}
     if quick:
         changes |= {"idm_scale": 1, "idm_updates": 240 if dmw else 640, "idm_lr": 1e-3, "probe_size": 1000}
-    if laptop:  # as long as MaskLAM's stage 1 and its decoder together
+    if laptop:
         changes |= {"idm_scale": 2, "idm_updates": 6000, "idm_lr": 2e-3, "probe_size": 640, "input_mask": True}
+    if laptop and env in TASKS:  # for each label budget, the samples and pixels of MaskLAM's stage 1
+        changes |= {"idm_updates": 1000 if dmw else 1800, "idm_size": 64}
     return Args(**changes)
 
 
@@ -76,8 +80,9 @@ class MaskedInverseDynamics(InverseDynamics):
     offset = 4
 
     def predict(self, batch: Batch) -> torch.Tensor:
-        agent = unpack_masks(batch["masks"], batch["frames"].shape[2])
-        return self.decoder(self.encoder((normalise(batch["frames"]) * agent).flatten(1, 2)))
+        frames = normalise(batch["frames"], self.max_size).contiguous()
+        agent = resize(unpack_masks(batch["masks"], batch["frames"].shape[2]), frames.shape[-1])
+        return self.decoder(self.encoder(frames.mul_(agent).flatten(1, 2)))
 
 
 def windows_of(dataset: Dataset, idm: InverseDynamics) -> Dataset:
@@ -110,6 +115,8 @@ def relabel(idm: InverseDynamics, train_set: Dataset, labelled: np.ndarray, devi
 
 
 def main(args: Args) -> None:
+    if args.idm_size is not None and (args.idm_size < 8 or args.idm_size % 8):
+        raise UserError(f"--idm-size {args.idm_size}: must be a positive multiple of 8")
     device = get_device(args.device)
     network = MaskedInverseDynamics if args.input_mask else InverseDynamics
     train_set, test_set = open_labelled(args, network.fields)
@@ -122,7 +129,7 @@ def main(args: Args) -> None:
     for count in run.budgets_left(args):
         torch.manual_seed(args.seed)
         policy = Policy(train_set, args.policy_scale, args.latent_dim, device, args.encoder)
-        idm = network(train_set, args.idm_scale, args.latent_dim, device, args.encoder)
+        idm = network(train_set, args.idm_scale, args.latent_dim, device, args.encoder, args.idm_size)
         labelled = train_set.labelled(count, args.seed)
 
         idm_batches = partial(labelled_batches, windows_of(train_set, idm), labelled, args, device, fields=idm.fields)

@@ -22,22 +22,34 @@ SWAP_PROBABILITY = 0.75
 
 
 class Policy(nn.Module):
-    """The methods' latent policy and action decoder as one network: uint8 (B, F, H, W, 3) to actions (B, A)."""
+    """The methods' latent policy and action decoder as one network: uint8 (B, F, H, W, 3) to actions (B, A).
 
+    max_size: larger frames are averaged down to it.
+    """
+
+    max_size: int | None = None
     seen: tuple[int, ...] = (0, 1, 2)  # of a window's frames t-2, t-1, t, t+1
 
     def __init__(
-        self, dataset: Dataset, scale: int, latent_dim: int, device: torch.device, encoder: str = "impala"
+        self,
+        dataset: Dataset,
+        scale: int,
+        latent_dim: int,
+        device: torch.device,
+        encoder: str = "impala",
+        max_size: int | None = None,
     ) -> None:
         super().__init__()
+        self.max_size = max_size
+        size = min(dataset.image_size, max_size or dataset.image_size)
         network = StridedEncoder if encoder == "strided" else partial(Encoder, trunk=encoder)
-        self.encoder = network(3 * len(self.seen), scale, dataset.image_size, latent_dim)
+        self.encoder = network(3 * len(self.seen), scale, size, latent_dim)
         self.decoder = ActionDecoder(latent_dim, dataset.meta["action_dim"])
         self.apply(orthogonal_init).to(device, memory_format=torch.channels_last)  # type: ignore[call-overload]
 
     def forward(self, frames: Tensor) -> Tensor:
         stack = torch.stack([frames[:, index] for index in self.seen], dim=1)
-        return self.decoder(self.encoder(normalise(stack).flatten(1, 2)))
+        return self.decoder(self.encoder(normalise(stack, self.max_size).flatten(1, 2)))
 
     def predict(self, batch: Batch) -> Tensor:
         return self(batch["frames"])

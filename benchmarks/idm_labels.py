@@ -36,7 +36,9 @@ def main(args: Args) -> None:
     (count,) = run_args.num_labels
     render = "distractor" if run_args.distractors else "clean"
     train_set, test_set = (Dataset(args.data_dir, args.env, split, render=render) for split in ("train", "test"))
-    network = idm.InverseDynamics(train_set, run_args.idm_scale, run_args.latent_dim, device, run_args.encoder)
+    network = idm.InverseDynamics(
+        train_set, run_args.idm_scale, run_args.latent_dim, device, run_args.encoder, run_args.idm_size
+    )
     weights = args.run / f"idm-{count}.pt"
     load_weights(network, weights)
 

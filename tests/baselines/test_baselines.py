@@ -33,9 +33,9 @@ def test_defaults_are_the_methods(env, quick, laptop):
     method = masklam.defaults(env, quick, laptop)
     expected = {name.replace("lam_", "idm_"): value for name, value in vars(method).items()}
     expected |= {"swap_backgrounds": False}
-    if laptop:  # the policy is the same; the IDM keeps stacked frames, and a schedule of its own
-        own = {"idm_scale": 2, "idm_updates": 6000, "idm_lr": 2e-3, "latent_dim": 128, "batch_size": 64}
-        assert own["idm_updates"] * own["batch_size"] >= 2 * method.lam_updates * method.batch_size
+    if laptop:  # the policy and the number of samples are the same; the IDM keeps stacked frames
+        own = {"idm_scale": 2, "idm_lr": 2e-3, "latent_dim": 128, "batch_size": 64}
+        own["idm_updates"] = method.lam_updates * method.batch_size / own["batch_size"]
         expected |= own | {"probe_size": 640, "input_mask": True}
     for baseline in (bc, idm):
         assert vars(baseline.defaults(env, quick, laptop)).items() <= expected.items()
