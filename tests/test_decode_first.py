@@ -199,6 +199,14 @@ def test_each_clip_has_one_shift_and_a_resumed_run_the_same(data_dir):
     assert again["frames"].equal(shifted["frames"])
 
 
+@pytest.mark.parametrize("shifts", [[[0, 0], [0, 0]], [[1, -2], [-1, 0]], [[11, 3], [-4, -13]]])
+def test_clips_are_shifted_as_by_numpy(shifts):
+    frames = np.arange(2 * 2 * 4 * 5 * 3).reshape(2, 2, 4, 5, 3)
+    expected = [np.roll(clip, shift, axis=(1, 2)) for clip, shift in zip(frames, shifts)]
+    cloning.roll(frames, np.array(shifts))
+    np.testing.assert_array_equal(frames, expected)
+
+
 def test_scripts_without_the_clip_flags_get_their_batches(data_dir):
     released = first_clips(data_dir, SimpleNamespace(seed=1, history=3, batch_size=32))
     assert released["frames"].shape[:2] == (2, 18)

@@ -20,7 +20,7 @@ from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset
 from common.installation import ROOT
 from common.masks import iou
-from segmentation.foreground import Foreground
+from segmentation.foreground import Foreground, with_masks_of
 from segmentation.student import Student, save_student
 from trained.control import Controller
 from trained.inference import TrainedRun
@@ -99,6 +99,13 @@ def test_training_takes_the_segmenters_masks_not_the_datasets(scenes, tmp_path):
     dataset, index = Dataset(scenes, "planted", "train"), np.arange(5)[None]
     assert not Foreground().fit(dataset, tmp_path / "segmenter.pt", None).read("masks", index).any()
     assert dataset.read("masks", index).any()
+
+
+def test_label_budgets_share_the_segmenters_masks(scenes, tmp_path):
+    with mock.patch("segmentation.foreground.with_masks_of", wraps=with_masks_of) as segment:
+        run_dir = clone(tmp_path, scenes, "--num-labels 50 100 --policy-updates 2")
+    assert {"policy-50", "policy-100"} <= read_json(run_dir / "result.json").keys()
+    assert segment.call_count == 1
 
 
 @pytest.mark.parametrize("is_relit", [False, True])

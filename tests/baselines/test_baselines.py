@@ -114,3 +114,17 @@ def test_rows_of_reproduce():
     commands = reproduce.run_commands(reproduce.Args("clean", ["push"], ["BC", "IDM"], seeds=1), [])
     expected = [f"python -m {script} --env push --seed 1 --no-distractors" for script in BASELINES]
     assert [*commands["push"].values()] == expected
+
+
+@pytest.mark.parametrize("mask", ["--input-mask", "--no-input-mask"])
+def test_idm_size_reduces_the_frames_of_the_idm_alone(mask, tmp_path):
+    planted.write(tmp_path / "data", train=3, test=1, size=16, shards=1)
+    flags = f"--env planted --policy-updates 1 --idm-updates 1 --num-labels 10 {mask}".split()
+    widths = {}
+    for size in ("8", "32"):
+        run("baselines.idm", tmp_path, *flags, "--variant", size, "--idm-size", size)
+        files = [tmp_path / f"runs/idm/planted/{size}/seed1/{stage}-10.pt" for stage in ("idm", "policy")]
+        widths[size] = [torch.load(file)["model"]["encoder.3.weight"].shape[1] for file in files]
+    assert widths == {"8": [32, 128], "32": [128, 128]}
+    with pytest.raises(UserError, match="--idm-size 12: must be a positive multiple of 8"):
+        run("baselines.idm", tmp_path, *flags, "--idm-size", "12")
