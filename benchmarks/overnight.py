@@ -12,11 +12,12 @@ import pandas as pd
 import tyro
 
 from common.cli import start_script
+from common.tasks import TASKS, is_meta_world
 from reports import claims, overnight, recorded
 from reports.averages import over_seeds, paper_numbers
 from reports.paper import METHODS, SUITES
 from reports.plots import against_paper
-from reports.runs import read_runs, with_labels, without_shared
+from reports.runs import in_order, read_runs, unfold, with_labels, without_shared
 
 
 @dataclass
@@ -46,11 +47,28 @@ def suite_means(runs: pd.DataFrame) -> str:
     return table.map("{:.3f}".format).replace("nan", "").to_markdown(disable_numparse=True)
 
 
+def label_budgets(runs: pd.DataFrame) -> str:
+    """Seed 1's scores relative to the expert, with their 95% intervals and the cloned actions' NMSE, in Markdown."""
+
+    def cell(policy: pd.Series) -> str:
+        name = "success_rate" if is_meta_world(policy.env) else "return"
+        score, low, high = (value / TASKS[policy.env].expert_score for value in (policy[name], *policy[f"{name}_ci95"]))
+        nmse = "" if pd.isna(policy.get("action_nmse")) else f"; {policy.action_nmse:.3f}"
+        return f"{score:.2f} ({low:.2f} to {high:.2f}){nmse}"
+
+    policies = unfold(with_labels(without_shared(runs)[0]).query("render == 'distractors' and seed == 1"), "policies")
+    if policies.empty:
+        return ""
+    policies = policies.assign(cell=policies.apply(cell, axis="columns"), task=policies.env)
+    table = policies.pivot(index=["task", "labels"], columns="method", values="cell")[in_order(policies.method)]
+    return table.fillna("").reset_index().to_markdown(index=False, intfmt=",")
+
+
 def main(args: Args) -> None:
     recorded.write(read_runs(args.runs_dir), args.data_dir, args.record, args.allow_other_frames)
     runs = recorded.read(args.record)
     against_paper(with_labels(without_shared(runs)[0]), args.figure)
-    print(claims.markdown(runs), suite_means(runs), sep="\n\n")
+    print(claims.markdown(runs), suite_means(runs), label_budgets(runs), sep="\n\n")
     print(f"\n{len(runs)} runs, {runs.core_minutes.sum() / 60:.1f} core-hours without their data and masks")
 
 

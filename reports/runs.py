@@ -70,6 +70,11 @@ def best_slot(ranking: Any) -> float | None:
     return min(scores, default=None) if isinstance(scores, list) else None
 
 
+def action_nmse(result: dict[str, Any], labels: int) -> float | None:
+    """The test NMSE of the decoder or supervised IDM whose actions a policy cloned, if it had one."""
+    return result.get(f"decoder-{labels}", result.get(f"idm-{labels}", {})).get("nmse")
+
+
 def read_run(folder: Path) -> dict[str, Any]:
     """A run as a row of a table. UserError if it has neither a latent action model nor a policy yet."""
     path = folder / "result.json"
@@ -137,7 +142,9 @@ def read_run(folder: Path) -> dict[str, Any]:
         "idm_nmse_reason": result.get(f"idm-{labels}", {}).get("nmse_reason"),
         "slot_nmse": best_slot(result.get("slots")),
         "slot_nmse untrained": best_slot(result.get("untrained_slots")),
-        "policies": [{"labels": labels, **policy} for labels, policy in policies.items()],
+        "policies": [
+            {"labels": count, "action_nmse": action_nmse(result, count), **policy} for count, policy in policies.items()
+        ],
         "curve": [line | {"samples": line["step"] * args["batch_size"]} for line in metrics if "nmse" in line],
         **{name: args.get(name.replace("-", "_")) for name in SWEEPS},
         **dict.fromkeys([*METRICS, "labels", "samples", "warning"]),

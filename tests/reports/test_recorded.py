@@ -10,7 +10,7 @@ import planted
 import pytest
 from checkout import ROOT
 
-from benchmarks.overnight import suite_means
+from benchmarks.overnight import label_budgets, suite_means
 from common.cli import UserError, read_json, write_json
 from reports import claims, recorded
 from reports.paper import DCS
@@ -33,7 +33,7 @@ def write_run(runs_dir, script, nmse, renders=("distractor",)):
 
 
 def test_the_manuals_first_tables_are_the_records():
-    expected = cells(claims.markdown(recorded.read())) + cells(suite_means(recorded.read()))
+    expected = cells("\n".join(table(recorded.read()) for table in (claims.markdown, suite_means, label_budgets)))
     assert cells((ROOT / "docs/results.md").read_text())[: len(expected)] == expected
 
 
@@ -130,3 +130,18 @@ def test_a_record_has_the_best_slot_before_and_after_training(tmp_path, data_dir
     recorded.write(read_runs(tmp_path / "runs"), data_dir, tmp_path / "record.json")
     (run,) = read_json(tmp_path / "record.json")["runs"]
     assert (run["slot_nmse"], run["slot_nmse untrained"]) == (0.3, 0.8)
+
+
+def test_each_label_budget_has_its_score_and_the_error_of_its_own_actions(tmp_path, data_dir):
+    policy = {"return": 99, "success_rate": 0.5, "success_rate_ci95": [0.25, 0.75]}
+    errors = {"lapo": {"decoder-250": {"nmse": 0.3}, "decoder-2000": {"nmse": 0.2}}, "idm": {"idm-250": {"nmse": 0.4}}}
+    for script, error in errors.items():
+        write_run(tmp_path / "runs", script, 0.9)
+        (path,) = tmp_path.glob(f"runs/{script}/**/result.json")
+        write_json(path, read_json(path) | error | {"policy-2000": policy, "policy-250": policy})
+    recorded.write(read_runs(tmp_path / "runs"), data_dir, tmp_path / "record.json")
+    assert [row[1:-1] for row in cells(label_budgets(recorded.read(tmp_path / "record.json")))] == [
+        ["task", "labels", "LAPO", "IDM"],
+        ["push", "250", "0.50 (0.25 to 0.75); 0.300", "0.50 (0.25 to 0.75); 0.400"],
+        ["push", "2,000", "0.50 (0.25 to 0.75); 0.200", "0.50 (0.25 to 0.75)"],
+    ]
