@@ -34,7 +34,7 @@ MASK_MINUTES = {"dcs": 9, "dmw": 3}
 STAGE_1_MINUTES = 8
 SLOWER_STAGE_1 = {"laof.py": 9, "lapo_slots.py": 14, "baselines.bc": 0, "baselines.idm": 0}
 POLICY_MINUTES = {"dcs": 19, "dmw": 10}  # for each label budget
-IDM_MINUTES = {"dcs": 11, "dmw": 41}  # the supervised IDM learns anew from each budget, on frames of the stored size
+IDM_MINUTES = {"dcs": 3, "dmw": 3}  # the supervised IDM learns anew from each budget
 GIGABYTES = {"dcs": 0.8, "dmw": 1.3}  # for each render
 
 
