@@ -145,3 +145,9 @@ def test_each_label_budget_has_its_score_and_the_error_of_its_own_actions(tmp_pa
         ["push", "250", "0.50 (0.25 to 0.75); 0.300", "0.50 (0.25 to 0.75); 0.400"],
         ["push", "2,000", "0.50 (0.25 to 0.75); 0.200", "0.50 (0.25 to 0.75)"],
     ]
+
+
+def test_the_readmes_figures_are_the_records():
+    figures = claims.table(recorded.read()).set_index("claim").ours
+    quoted = {row[1]: row[2].rpartition(": ")[2] for row in cells((ROOT / "README.md").read_text()) if len(row) == 5}
+    assert [claim for claim, ours in figures.items() if quoted[claim] not in ours] == []
