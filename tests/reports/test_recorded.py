@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+from collections import Counter
 
 import h5py
 import pandas as pd
@@ -10,11 +11,12 @@ import planted
 import pytest
 from checkout import ROOT
 
+import reproduce
 from benchmarks.overnight import label_budgets, suite_means
 from common.cli import UserError, read_json, write_json
 from reports import claims, recorded
 from reports.paper import DCS
-from reports.runs import read_runs
+from reports.runs import read_runs, settings_of
 from reports.summary import summary
 
 
@@ -151,3 +153,23 @@ def test_the_readmes_figures_are_the_records():
     figures = claims.table(recorded.read()).set_index("claim").ours
     quoted = {row[1]: row[2].rpartition(": ")[2] for row in cells((ROOT / "README.md").read_text()) if len(row) == 5}
     assert [claim for claim, ours in figures.items() if quoted[claim] not in ours] == []
+
+
+def test_the_record_has_each_run_of_the_plan_once_and_the_manual_has_their_time():
+    planned = []
+    for runs in reproduce.run_commands(reproduce.Args("all", laptop=True), []).values():
+        for command in runs.values():
+            words = command.removeprefix("python ").removeprefix("-m baselines.").removesuffix(" --stages lam")
+            planned.append(settings_of(words))
+    runs, found = recorded.read(), []
+    for run in runs.itertuples():
+        settings = {setting.replace("distilled SAM", "sam-distilled") for setting in run.settings}
+        settings |= {f"env={run.env}", f"seed={run.seed}", *recorded.setup(run.notes)} - {"laptop"}
+        if run.render == "clean":
+            settings.add("no-distractors")
+        if budgets := sorted(policy["labels"] for policy in run.policies):
+            settings.add("=".join(["num-labels", *map(str, budgets)]))
+        found.append((run.script, frozenset(settings)))
+    assert Counter(found) == Counter(planned)
+    total = f"{len(runs)} runs took {runs.core_minutes.sum() / 60:.1f} core-hours"
+    assert total in (ROOT / "docs/results.md").read_text()
