@@ -239,7 +239,7 @@ LAPTOP_LAM = {name: value for name, value in QUICK.items() if name.startswith(("
 LAPTOP_LAM |= {"dino_blocks": 1, "standardize_features": True, "num_slots": 4, "renderer_dim": 128}
 LAPTOP_LAM |= {"slots_updates": 1500, "slots_lr": 2e-3, "slots_clip": math.inf, "lam_lr": 1e-3, "latent_gelu": True}
 LAPTOP_SUITES = {  # MaskLAM's z; no more labels than the decoder gets; room for the features of 50,000 frames
-    "dcs": {"latent_dim": 1024, "probe_size": 2400, "cache_gb": 5.0, "num_slots": 8},
+    "dcs": {"latent_dim": 1024, "probe_size": 2400, "cache_gb": 5.0},
     "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_labels": 2000},
 }
 
