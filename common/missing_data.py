@@ -18,6 +18,12 @@ from common.locks import lock
 from common.tasks import TASKS
 
 
+def preset_of(folder: Path) -> str | None:
+    """The preset of make_dataset.py that began a dataset: quick, laptop or starter. None for any other, or none."""
+    meta = read_json(path) if (path := folder / "meta.json").exists() else {}
+    return next((preset for preset in (*PRESETS, "starter") if meta.get(preset)), None)
+
+
 def lacks_files(folder: Path, kind: str = "") -> bool:
     """Whether a dataset lacks any shard (kind "") or any file beside them, such as ".sam"."""
     if not (folder / "meta.json").exists():
