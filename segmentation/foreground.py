@@ -119,4 +119,5 @@ class Foreground(nn.Module):
         pixels = frames.view(torch.int32)[:, :, top : top + height, left : left + width].contiguous()
         agent = (pixels & 0xFFFFFF) * (pixels >> 24)
         shared = (127 * self.scenery).int().index_select(0, color_bins(pixels).flatten()).view_as(pixels)
-        return (agent | shared << 24).view(torch.uint8).float().div_(255).movedim(-1, 2)
+        channels = (agent | shared << 24).flatten().view(torch.uint8)  # Inductor lowers this view only if it is flat
+        return channels.view(*pixels.shape[:-1], 4).float().div_(255).movedim(-1, 2)

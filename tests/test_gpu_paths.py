@@ -5,6 +5,7 @@ import importlib
 from pathlib import Path
 
 import fake_gpu
+import lowering
 import planted
 import pytest
 import tiny_runs
@@ -144,12 +145,12 @@ def test_a_buffer_left_on_the_cpu_is_found(only_in_training, data_dir, monkeypat
 
 @pytest.fixture
 def graphs(monkeypatch):
-    """Makes torch.compile refuse graph breaks, and lists the graphs. They run as they are, without generated code."""
+    """Makes torch.compile refuse graph breaks, and lists the graphs. Inductor lowers them, and generates no code."""
     graphs = []
 
     def backend(graph, inputs):
         graphs.append(graph)
-        return graph
+        return lowering.backend(graph, inputs)
 
     torch.compiler.reset()
     compile = torch.compile
