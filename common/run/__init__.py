@@ -188,6 +188,7 @@ class Run:
             except UserError:
                 self.lock.close()
                 raise
+            self.record(wandb_id=self.tracker.run.id)  # a sweep overrules the id, and a deleted run gets a new one
         self.wandb = self.tracker.run if self.tracker else None  # for scripts that log more
         if self.is_finished(args):
             print(f"{self.dir} is finished", flush=True)
