@@ -3,8 +3,8 @@
     python evaluate.py runs/masklam/push/default/seed1 --episodes 200 --seed 1 --capture-video
     python evaluate.py runs/masklam/push/default/seed1 --backgrounds synthetic
 
-Each evaluation gets a file in evaluations/ of the run's folder; result.json stays as it is. What is not given is as in
-the run. Recordings have no simulator: for them this measures the open-loop error on the test split.
+Each evaluation gets a file in evaluations/ of the run's folder, or of runs/shipped/NAME; result.json stays as it is.
+What is not given is as in the run. Recordings have no simulator: they get the open-loop error on the test split.
 
 This executes the script that is saved in the run's folder, so evaluate only runs that you trust.
 """
@@ -12,11 +12,10 @@ This executes the script that is saved in the run's folder, so evaluate only run
 from __future__ import annotations
 
 import hashlib
-import os
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 import tyro
 
@@ -29,12 +28,14 @@ from common.run import format_metrics, origin, without_nan
 from common.tasks import get_task
 from extras.aligned import Aligned
 from trained.control import dataset_meta, finished_budget, load_policy, scene_of
+from trained.loading import find_run
+from trained.outputs import output_folder
 
 
 @dataclass
 class Args:
     run: tyro.conf.Positional[Path]
-    """folder of the run, such as runs/masklam/push/default/seed1"""
+    """folder of the run, such as runs/masklam/push/default/seed1; or masklam-cheetah or lapo-cheetah"""
     episodes: int | None = None
     """episodes to play"""
     seed: int | None = None
@@ -78,6 +79,19 @@ def open_test_set(args: Args, run_args: dict[str, Any]) -> Dataset:
     if changed := [name for name in fixed if name in meta and test_set.meta.get(name, meta[name]) != meta[name]]:
         raise UserError(f"{folder} is not the dataset of {args.run}: {', '.join(changed)} differ; give its --data-dir")
     return test_set
+
+
+def find_test_set(args: Args, run_args: dict[str, Any]) -> Dataset:
+    """`open_test_set`. A simulator needs only the dataset's settings, so without it they stand in, with no shards."""
+    try:
+        return open_test_set(args, run_args)
+    except UserError as error:
+        meta = dataset_meta(args.run)
+        if args.data_dir or meta["renders"] == ["video"]:
+            raise
+        print(f"Leaving out the metrics that need the dataset: {error}")
+        render = "distractor" if run_args["distractors"] else "clean"
+        return cast(Dataset, SimpleNamespace(env=run_args["env"], meta=meta, render=render, shards=[]))
 
 
 def rollout_args(args: Args, run_args: dict[str, Any], test_set: Dataset) -> SimpleNamespace:
@@ -125,12 +139,11 @@ def file_name(count: int, settings: dict[str, Any]) -> str:
 
 def main(args: Args) -> dict[str, Any]:
     convert_paths(args)
+    args = replace(args, run=find_run(args.run))
     device = get_device(args.device)
     count = finished_budget(args.run, args.num_labels)
-    if not os.access(args.run, os.W_OK):
-        raise UserError(f"{args.run} cannot be written; evaluate a copy of it")
     run_args = read_json(args.run / "result.json")["args"]
-    test_set = open_test_set(args, run_args)
+    test_set = find_test_set(args, run_args)
     act = load_policy(args.run, test_set.meta, device, count)
 
     if test_set.render == "video":
@@ -147,7 +160,7 @@ def main(args: Args) -> dict[str, Any]:
         settings = rollout_settings(options, test_set)
         evaluation.check_rollouts(test_set, options)
 
-    path = args.run / "evaluations" / f"{file_name(count, settings)}.json"
+    path = output_folder(args.run) / "evaluations" / f"{file_name(count, settings)}.json"
     print(f"{path}: evaluating on {describe(device)}", flush=True)
     video = path.with_suffix(".mp4") if args.capture_video else None
     metrics = without_nan(evaluation.rollout(act, test_set, options, device, video))

@@ -23,13 +23,15 @@ from PIL import Image
 from sklearn.decomposition import PCA
 from torch import nn
 
-from common import evaluation, pictures
+from common import advice, evaluation, pictures
 from common.arguments import convert_paths
 from common.cli import UserError, atomic_path, read_json, start_script
 from common.data import Dataset, open_split, ordered
 from common.run import get_device
+from common.tasks import TASKS
 from importers.dataset.sources import frame_sources
-from trained.loading import load_run
+from trained.loading import find_run, load_run
+from trained.outputs import output_folder
 
 SPLITS = ("train", "test")
 
@@ -37,7 +39,7 @@ SPLITS = ("train", "test")
 @dataclass
 class Args:
     run: tyro.conf.Positional[Path]
-    """folder of the run, such as runs/masklam/mine/default/seed1"""
+    """folder of the run, such as runs/masklam/mine/default/seed1; or a shipped one, which writes to runs/shipped"""
     env: Annotated[str, tyro.conf.arg(aliases=["--data"])] = ""
     """name of the data set; empty: that of the run"""
     mask_source: str = ""
@@ -110,14 +112,21 @@ def open_splits(run: Path, run_args: Any, fields: list[str]) -> list[Dataset]:
 def main(args: Args) -> None:
     convert_paths(args)
     device = get_device(args.device)
-    module, run_args, model, size = load_run(args.run, args.device)
+    run = find_run(args.run)
+    module, run_args, model, size = load_run(run, args.device)
     model.to(device, memory_format=torch.channels_last)
     changes = {name: value for name in ("env", "mask_source", "data_dir") if (value := getattr(args, name))}
+    if {"masks", "agent"}.isdisjoint(module.FIELDS):  # the dataset need not have the masks of the run's policy
+        changes["mask_source"] = "gt"
     run_args = replace(run_args, **changes)
-    folder = args.run / "latents" / run_args.env
+    folder = output_folder(run) / "latents" / run_args.env
     if not (source := run_args.data_dir / run_args.env).exists():
-        raise UserError(f"{source.absolute()} is missing; give the --data-dir that has the dataset {run_args.env}")
-    datasets = open_splits(args.run, run_args, module.FIELDS)
+        remedy = f"give the --data-dir that has the dataset {run_args.env}"
+        if run_args.env in TASKS:
+            flags = "--quick", "--backgrounds", "synthetic", "--image-size", str(size)
+            remedy += f", or make a small one: {advice.command('make_dataset.py', source, *flags)}"
+        raise UserError(f"{source.absolute()} is missing; {remedy}")
+    datasets = open_splits(run, run_args, module.FIELDS)
     for dataset in datasets:
         if dataset.image_size != size:
             raise UserError(f"{dataset.folder} has frames of {dataset.image_size} pixels, the run of {size}")

@@ -29,6 +29,7 @@ from reports.paper import SEEDS
 from reports.plots import ablation_bars, against_paper, line_plots
 from reports.runs import KNOWN, SWEEPS, read_runs, unfold, with_labels, with_lam_labels, with_settings, without_shared
 from reports.tables import LEGEND, compare, probe_warnings, score_tables
+from trained.loading import find_run
 
 
 @dataclass
@@ -42,7 +43,7 @@ class Args:
     data_dir: Path | None = None
     """folder of the data sets; None: where each run had them"""
     compare: list[Path] = field(default_factory=list)
-    """only print a short table of these runs"""
+    """only print a short table of these runs: folders, or masklam-cheetah and lapo-cheetah"""
     quick: bool = False
     """only the runs that were made with --quick"""
     seeds: int = SEEDS
@@ -84,7 +85,7 @@ def main(args: Args) -> None:
     convert_paths(args)
     require_extra("figures", "tabulate")
     if args.compare:
-        print(compare(args.compare))
+        print(compare([find_run(run) for run in args.compare]))
         return
     require_extra("figures", "jinja2", "umap")
     if args.laptop and args.runs_dir == Args.runs_dir:

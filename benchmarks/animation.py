@@ -19,6 +19,7 @@ from common.evaluation import episode_seed
 from common.sim.envs import make_test_env
 from common.video import write_video
 from trained.control import Controller
+from trained.loading import find_run
 
 WIDTH = 256  # of an episode, in pixels
 STRIDE = 4  # simulator steps per frame of a GIF
@@ -68,7 +69,7 @@ def chosen_episodes(args: Args) -> list[int]:
         return list(range(args.episodes))
     distances = []
     for folder in (args.run, *args.others):
-        result = read_json(folder / "result.json")
+        result = read_json(find_run(folder) / "result.json")
         policies = [name for name in result if name.startswith("policy-") and result[name].get("returns")]
         returns = result[max(policies, key=lambda name: (len(name), name))]["returns"] if policies else []
         if len(returns) < args.episodes:
@@ -85,7 +86,7 @@ def draw_row(folder: Path, title: str, args: Args) -> np.ndarray:
     """A run's episodes side by side below a title, uint8 (T, H, W, 3)."""
     stride = stride_of(args.output)
     controller = Controller(folder)
-    run_args = read_json(folder / "result.json")["args"]
+    run_args = read_json(find_run(folder) / "result.json")["args"]
     render = "distractor" if run_args["distractors"] else "clean"
     seeds = [episode_seed(episode, run_args.get("eval_seed", 0)) for episode in chosen_episodes(args)]
     with contextlib.closing(make_test_env(controller.meta, render, None, args.steps)) as env:

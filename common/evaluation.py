@@ -339,8 +339,10 @@ def normalised(result: dict[str, Any], test_set: Dataset, steps: int | None) -> 
     """
     task = TASKS[test_set.env]
     steps = steps or task.max_steps
-    of_step = test_set.load("success" if task.suite == "dmw" else "reward")
-    expert = np.add.reduceat(of_step.astype(np.float64), test_set.episode_start[:-1]).mean()
+    expert = None
+    if test_set.shards:  # evaluate.py also works without the dataset
+        of_step = test_set.load("success" if task.suite == "dmw" else "reward")
+        expert = np.add.reduceat(of_step.astype(np.float64), test_set.episode_start[:-1]).mean()
     score = result["success_rate"] if task.suite == "dmw" else result["return"]
     return {
         "normalised_paper": score / task.expert_score if task.expert_score and steps == task.max_steps else None,

@@ -29,6 +29,7 @@ METRICS = {  # name in result.json: in tables
 SWEEPS = ["latent-dim", "occlusion", "mask-dilation"]
 RECIPE = {"laptop", "no-idm-mask"}  # notes that the points of a sweep may have
 DISTILLED = "mask-source=distilled SAM"  # mask names have no spaces, so no flag gives this setting
+MASK_FREE = ("lapo", "laom_labels", "lapo_slots")  # masks reach only their policies and metrics
 
 
 def settings_of(command: str) -> tuple[str, frozenset[str]]:
@@ -219,6 +220,10 @@ def with_labels(runs: pd.DataFrame, varied: str = "") -> pd.DataFrame:
     def label(run: pd.Series) -> str:
         settings = frozenset(setting for setting in run.settings if setting.partition("=")[0] != varied)
         notes = [note for note in run.notes if note.partition("=")[0] != varied]
+        if run.script in MASK_FREE:  # their masks are named only where they tell rows apart
+            masks = {setting for setting in settings if setting.startswith("mask-source=")}
+            settings -= masks
+            notes += masks - frozenset.intersection(*runs.settings[runs.script == run.script])
         name = NAMES.get((run.script, settings)) or " ".join([run.script, *sorted(settings)])
         return name + (f" ({', '.join(notes)})" if notes else "")
 

@@ -171,6 +171,9 @@ def test_distilled_masks_are_not_the_papers_sam(tmp_path, names):
         "MaskLAM@SAM-distilled (mask-source=my_masks)": ("masklam", "my_masks", True),
         "MaskLAM@SAM-distilled (mask-source=sam+object)": ("masklam", "sam+object", True),
         "laof mask-source=distilled SAM": ("laof", "sam", True),
+        "LAPO (mask-source=sam)": ("lapo", names[0], False),
+        "LAPO (mask-source=distilled SAM)": ("lapo", names[1], True),
+        "LAOM-Labels": ("laom_labels", names[1], True),
     }
     for seed, (label, (script, source, distilled)) in enumerate(cases.items(), start=1):
         saved = {"mask_source": source, f"data.{source.partition('+')[0]} masks": {"distilled": distilled}}
