@@ -1,15 +1,19 @@
 # Everything runs in .venv, made from requirements.txt. PYTHON=python3.12 make test picks another interpreter.
-PYTHON ?= python3
+PYTHON ?= $(if $(wildcard .venv/installed),.venv/bin/python,python3)
 BIN := .venv/bin
 INSTALLED := .venv/installed
+PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+pin = $(shell grep -o '^$(1)==[^; ]*' requirements.txt)
 SEED ?= 1
+# FLAGS go to the training runs of quickstart, cheetah and policy, as in FLAGS=--compile. DEVICE=cpu ignores the GPU.
+DEVICE = $(patsubst --device=%,%,$(lastword auto $(filter --device=%,$(subst --device ,--device=,$(strip $(FLAGS))))))
 # The quick start is --laptop with fewer videos, labels and updates.
 START := --env cheetah-run --data-dir data/quickstart
 SHORTER := --laptop --num-labels 2000 --latent-dim 256 --probe-size 640 --lam-updates 500 --decoder-updates 1500
 SHORTER += --policy-updates 1500 --eval-episodes 16 --eval-steps 300 --eval-envs 2
 # Its masks. sam: of the shipped segmenter, which was distilled from SAM 2.1; gt: the simulator's.
 MASKS ?= sam
-RUN = $(START) $(SHORTER) --mask-source $(MASKS) --variant start-$(MASKS) --seed $(SEED)
+RUN = $(START) $(SHORTER) --mask-source $(MASKS) --variant start-$(MASKS) --seed $(SEED) --device $(DEVICE) $(FLAGS)
 LAPO_RUN := runs/lapo/cheetah-run/start-$(MASKS)/seed$(SEED)
 MASKLAM_RUN := runs/masklam/cheetah-run/start-$(MASKS)/seed$(SEED)
 LAPO_LOG := runs/logs/quickstart-lapo.log
@@ -25,27 +29,46 @@ endif
 # Threads that wait for their turn in a loop would slow down whatever else runs on the machine, and be slowed down by it.
 export OMP_WAIT_POLICY = passive
 
+# The steps without --device stay on the CPU too.
+ifeq ($(DEVICE),cpu)
+export CUDA_VISIBLE_DEVICES =
+endif
+
+# TORCH_INDEX=URL takes torch from another of PyTorch's indexes, also in place of one that is installed.
+NEW_INDEX := $(filter-out $(shell cat $(INSTALLED) 2>/dev/null),$(TORCH_INDEX))
+
+# `make --dry-run quickstart` shows the commands.
+.SILENT: $(INSTALLED) check-device quickstart quickstart-masklam cheetah demo-cheetahs demo-push
+.PHONY: $(if $(NEW_INDEX),$(INSTALLED)) check-device
 .PHONY: install quickstart quickstart-lapo quickstart-masklam cheetah demo demo-cheetahs demo-push policy test test-all lint clean
 
 install: $(INSTALLED)
 
 $(INSTALLED): requirements.txt requirements-sam.txt
 	@$(PYTHON) -m common.preflight
+	echo 'Installing the dependencies into .venv (a few minutes)'
 	$(PYTHON) -m venv .venv
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check -r requirements.txt
-	SAM2_BUILD_CUDA=0 $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-build-isolation -r requirements-sam.txt
+ifneq ($(NEW_INDEX),)
+	$(PIP_INSTALL) --force-reinstall --index-url '$(TORCH_INDEX)' $(call pin,torch) $(call pin,torchvision)
+endif
+	$(PIP_INSTALL) -r requirements.txt
+	SAM2_BUILD_CUDA=0 $(PIP_INSTALL) --no-build-isolation -r requirements-sam.txt
+	$(PIP_INSTALL) --no-deps $(call pin,dm_control)
 	@# So that a script in any folder finds common/. The path is relative, since the checkout may move.
 	echo ../../../.. >"$$($(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/masklam-checkout.pth"
-	touch $@
+	echo '$(TORCH_INDEX)' >$@
+
+check-device: $(INSTALLED)
+	$(BIN)/python -c 'from common.device import choose_device; choose_device("$(DEVICE)")'
 
 # The minutes are estimates for two idle cores; benchmarks/results/quickstart_cpu.json has a measurement.
-quickstart: $(INSTALLED)
+quickstart: check-device
 	@printf '\n[1/4] Rendering cheetah-run with moving backgrounds (about 2 minutes)\n'
 	$(BIN)/python make_dataset.py $(START) --laptop --seed 2 --episode-length 500 --shard-transitions 2000 \
 	    --train-transitions 22000 --test-transitions 2000
 ifeq ($(MASKS),sam)
-	@printf '\n[2/4] Masking all frames with the shipped segmenter, a student of SAM 2.1 (about a minute)\n'
-	$(BIN)/python make_masks.py $(START) --student pretrained/cheetah-segmenter.pt
+	@printf '\n[2/4] Masking all frames with the shipped segmenter, distilled from SAM 2.1 (about a minute)\n'
+	$(BIN)/python make_masks.py $(START) --student pretrained/cheetah-segmenter.pt --device $(DEVICE)
 else
 	@printf '\n[2/4] Taking the masks of the simulator\n'
 endif
@@ -67,9 +90,10 @@ quickstart-masklam:
 	$(HALF_THE_CORES) $(BIN)/python masklam.py $(RUN)
 
 # From nothing to a cheetah that runs, and its video.
-cheetah: $(INSTALLED)
+cheetah: check-device
 	@$(BIN)/python -c 'from segmentation.weights import download; download("without SAM, run: make quickstart")'
-	$(BIN)/python masklam.py --env cheetah-run --mask-source sam --laptop --capture-video --seed $(SEED)
+	$(BIN)/python masklam.py --env cheetah-run --mask-source sam --laptop --capture-video \
+	    --seed $(SEED) --device $(DEVICE) $(FLAGS)
 	@printf '\nOpen runs/masklam/cheetah-run/laptop_mask-source=sam/seed$(SEED)/policy-20000.mp4\n'
 
 # Videos of the models in pretrained/: the cheetahs of LAPO and MaskLAM, and a keypoint policy on push.
@@ -84,7 +108,7 @@ demo-push:
 
 # TASK=push: a keypoint policy for that Meta-World task from ten labelled episodes, beside its controls. Without TASK:
 # LinearLAM on door-open from two, beside the baselines. FLAGS="--backgrounds synthetic" skips DAVIS.
-policy: $(INSTALLED)
+policy: check-device
 ifdef TASK
 	$(BIN)/python -m benchmarks.ten_episodes --tasks $(TASK) --labels learned alone true --seeds 1 --distill \
 	    --data-dir data/policy --runs-dir runs/policy $(FLAGS)

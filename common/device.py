@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from contextvars import ContextVar
 
 import torch
@@ -38,13 +39,33 @@ def choose_device(name: str) -> torch.device:
     if device.type != "cuda":
         return device
     if not torch.cuda.is_available():
-        raise UserError(
-            f"a GPU is expected, but torch {torch.__version__} cannot use one; install a torch build that fits the "
-            "CUDA version in nvidia-smi, or add --device cpu"
-        )
+        try:
+            torch.cuda.init()  # for the cause, such as a driver that is too old
+        except (RuntimeError, AssertionError) as error:
+            cause = str(error).partition("\n")[0].partition(". ")[0]
+            raise unusable_gpu(cause, "at most the CUDA version in nvidia-smi") from error
     if device.index is not None and device.index >= torch.cuda.device_count():
         raise UserError(f"--device {name}: the last visible GPU is cuda:{torch.cuda.device_count() - 1}")
+    require_kernels(device)
     return device
+
+
+def require_kernels(device: torch.device) -> None:
+    """Binaries (sm) also run on later cards of their major version, and PTX (compute) on all later ones."""
+    built = re.findall(r"(sm|compute)_(\d+)(\d)", " ".join(torch.cuda.get_arch_list()))  # none with ROCm
+    card = torch.cuda.get_device_capability(device)
+    usable = [(int(major), int(minor)) for kind, major, minor in built if kind == "compute" or int(major) == card[0]]
+    if built and not any(version <= card for version in usable):
+        cause = f"it has no kernels for the {machine(device)} (sm_{card[0]}{card[1]})"
+        raise unusable_gpu(cause, "CUDA 12.6" if card < (7, 5) else "a later CUDA")
+
+
+def unusable_gpu(cause: str, cuda: str) -> UserError:
+    return UserError(
+        f"a GPU is expected, but torch {torch.__version__} cannot use it: {cause}. Install torch from PyTorch's index "
+        f"for {cuda}, in a clone with `make install TORCH_INDEX=URL` (docs/install.md). For the CPU, add --device cpu, "
+        "or DEVICE=cpu to make"
+    )
 
 
 def expects_gpu() -> bool:

@@ -6,7 +6,11 @@ import os
 import platform
 import sys
 
-PYTHON_VERSIONS = [(3, 11), (3, 12)]  # dm_control needs labmaze, which has no wheel for later ones
+PYTHON_VERSIONS = [(3, 11), (3, 12), (3, 13)]  # Meta-World allows no later one
+
+
+def opengl_backend() -> str:
+    return os.environ.get("MUJOCO_GL", "").lower().strip() or ("cgl" if sys.platform == "darwin" else "egl")
 
 
 def loads(library: str) -> bool:
@@ -31,14 +35,14 @@ def has_egl_device() -> bool:
 def main() -> None:
     if sys.version_info[:2] not in PYTHON_VERSIONS:
         sys.exit(
-            f"{sys.executable} is Python {platform.python_version()}, but 3.11 or 3.12 is needed; "
+            f"{sys.executable} is Python {platform.python_version()}, but 3.11 to 3.13 is needed; "
             "choose one as in: make quickstart PYTHON=python3.12"
         )
     if not importlib.util.find_spec("ensurepip"):
         sys.exit(f"{sys.executable} cannot create environments; on Debian or Ubuntu: apt-get install python3-venv")
     if sys.platform != "linux":
         return
-    backend = os.environ.get("MUJOCO_GL", "").lower().strip() or "egl"
+    backend = opengl_backend()
     if backend == "egl" and not has_egl_device():
         packages = "libegl1 libgl1 libgl1-mesa-dri"
     elif backend == "osmesa" and not any(loads(f"libOSMesa.so{suffix}") for suffix in ("", ".6", ".8")):

@@ -1,5 +1,6 @@
 """The wheel is complete and trains outside the checkout; the pins fit its ranges; `make` checks before it installs."""
 
+import importlib.metadata
 import os
 import re
 import shlex
@@ -8,6 +9,7 @@ import subprocess
 import sys
 import tomllib
 from pathlib import Path
+from unittest import mock
 
 import old_versions
 import pytest
@@ -17,6 +19,7 @@ from tiny_runs import TINY
 
 from common import installation, preflight
 from common.cli import UserError, read_json, write_json
+from common.sim import rendering
 
 ROOT = Path(__file__).parents[1]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -133,11 +136,35 @@ def test_commands_of_a_checkout(monkeypatch):
 
 def test_every_dependency_has_a_pin_in_its_range():
     text = (ROOT / "requirements.txt").read_text() + (ROOT / "requirements-sam.txt").read_text()
-    pins = dict(re.findall(r"^(\S+)==(\S+)$", text, re.MULTILINE))
-    for group in (PROJECT["dependencies"], *PROJECT["optional-dependencies"].values()):
-        for requirement in map(Requirement, group):
-            assert pins.pop(requirement.name) in requirement.specifier, requirement
-    assert not pins
+    pins = re.findall(r"^(\S+)==([^;\s]+)", text, re.MULTILINE)
+    groups = (PROJECT["dependencies"], *PROJECT["optional-dependencies"].values())
+    ranges = {each.name: each.specifier for group in groups for each in map(Requirement, group)}
+    assert ranges.keys() == dict(pins).keys()
+    assert not [name for name, version in pins if version not in ranges[name]]
+
+
+def requirements(**machine: str) -> dict[str, str]:
+    lines = re.findall(r"^\w[^#\n]*", (ROOT / "requirements.txt").read_text(), re.MULTILINE)
+    chosen = [each for each in map(Requirement, lines) if not each.marker or each.marker.evaluate(machine)]
+    return {each.name: str(each.specifier) for each in chosen}
+
+
+def test_python_3_13_gets_all_that_dm_control_needs_but_labmaze(monkeypatch):
+    listed = requirements(python_version="3.13")
+    needed = {each.name for each in map(Requirement, importlib.metadata.requires("dm_control"))}
+    assert needed - listed.keys() == {"labmaze"} and "dm_control" not in listed
+    monkeypatch.setenv("MUJOCO_GL", "disable")
+    with mock.patch.object(sys, "version_info", (3, 13, 0)):
+        preflight.main()
+
+
+def test_macos_gets_its_own_opengl_and_an_opencv_for_version_14(monkeypatch):
+    monkeypatch.delenv("MUJOCO_GL", raising=False)
+    monkeypatch.setattr(rendering, "start_opengl", mock.Mock(side_effect=OSError))
+    with mock.patch.object(sys, "platform", "darwin"), pytest.raises(UserError):
+        rendering.Offscreen({}, None, 0, size=8, fast=True)
+    rendering.start_opengl.assert_called_once_with("cgl", 8)
+    assert requirements(sys_platform="darwin")["opencv-python-headless"] == "==5.0.0.93"
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="OpenGL is checked on Linux only")
@@ -153,8 +180,8 @@ def test_make_stops_without_an_opengl_driver(tmp_path):
     assert not (tmp_path / ".venv").exists()
 
 
-@pytest.mark.parametrize("version", [(3, 10, 0), (3, 13, 0)])
+@pytest.mark.parametrize("version", [(3, 10, 0), (3, 14, 0)])
 def test_other_pythons_are_refused(version):
-    with pytest.raises(SystemExit, match=r"3\.11 or 3\.12"), pytest.MonkeyPatch.context() as patch:
+    with pytest.raises(SystemExit, match=r"3\.11 to 3\.13"), pytest.MonkeyPatch.context() as patch:
         patch.setattr(sys, "version_info", version)
         preflight.main()

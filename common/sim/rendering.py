@@ -16,6 +16,7 @@ from PIL import Image
 
 from common.cli import UserError
 from common.installation import require_extra
+from common.preflight import opengl_backend
 from common.sim.meshes import simplify_meshes
 
 FLOOR_CELL = 4.0  # m; size of the floor's polygons in masks and in the fast quality
@@ -69,8 +70,7 @@ class Offscreen:
     """Draws models of one physics, as one camera sees them; the model called "mask" as segments.
 
     A process may have several: call `gl.make_current()` before drawing.
-    The backend is `MUJOCO_GL` if it is set, else EGL. Raises `UserError` with the packages to install if OpenGL cannot
-    start.
+    Raises `UserError` with the packages to install if OpenGL cannot start.
     """
 
     def __init__(
@@ -100,7 +100,7 @@ class Offscreen:
         self._view = mujoco.MjvCamera()
         self._view.type, self._view.fixedcamid = mujoco.mjtCamera.mjCAMERA_FIXED, camera
         self._visual_option = mujoco.MjvOption()
-        backend = os.environ.get("MUJOCO_GL", "").lower().strip() or "egl"
+        backend = opengl_backend()
         try:
             self.gl = start_opengl(backend, size)
             self.gl.make_current()

@@ -1,0 +1,50 @@
+"""A GPU that torch cannot use is named. What the driver would report is mocked."""
+
+from unittest import mock
+
+import pytest
+import torch
+
+from common.cli import UserError
+from common.device import choose_device
+
+PINNED = "sm_75 sm_80 sm_86 sm_90 sm_100 sm_120"
+
+
+def gpu(capability: tuple[int, int], kernels: str):
+    return mock.patch.multiple(
+        torch.cuda,
+        is_available=lambda: True,
+        get_arch_list=kernels.split,
+        get_device_capability=lambda device: capability,
+        get_device_name=lambda device: "Card",
+    )
+
+
+@pytest.mark.parametrize(
+    ("capability", "kernels", "message"),
+    [
+        ((7, 0), PINNED, r"Card \(sm_70\).*CUDA 12\.6"),
+        ((6, 1), f"{PINNED} compute_120", r"sm_61.*CUDA 12\.6"),
+        ((12, 0), "sm_50 sm_90", "sm_120.*a later CUDA"),
+    ],
+)
+def test_a_card_without_kernels_is_named(capability, kernels, message):
+    with gpu(capability, kernels), pytest.raises(UserError, match=f"{message}.*make install TORCH_INDEX="):
+        choose_device("cuda")
+
+
+@pytest.mark.parametrize(
+    ("capability", "kernels"), [((7, 5), PINNED), ((8, 9), PINNED), ((12, 0), "sm_90a compute_90"), ((9, 4), "gfx942")]
+)
+def test_a_card_with_kernels_is_taken(capability, kernels):
+    with gpu(capability, kernels):
+        assert choose_device("cuda").type == "cuda"
+
+
+def test_an_old_driver_is_named(monkeypatch):
+    error = RuntimeError("The NVIDIA driver on your system is too old (found version 12020). Please update it.")
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
+    monkeypatch.setattr(torch.cuda, "init", mock.Mock(side_effect=error))
+    with pytest.raises(UserError, match=r"too old \(found version 12020\)\. Install.*make install TORCH_INDEX="):
+        choose_device("cuda")
