@@ -4,7 +4,7 @@
 
 Writes data/<env>/train and data/<env>/test, one process per core, and a picture of episodes. Rerun the same command to
 go on after a stop; several machines that share a disk may run it at the same time. Paper scale (the default without
---laptop or --quick) takes about 260 GB for a task of the Control Suite, 117 GB for one of Meta-World. There, masks of
+a preset) takes about 260 GB for a task of the Control Suite, 117 GB for one of Meta-World. There, masks of
 what can be moved are stored too: --mask-source gt+object.
 """
 
@@ -33,6 +33,7 @@ from common.cli import (
     UserError,
     describe_changes,
     env_and_presets,
+    has_switch,
     in_processes,
     keep_settings,
     read_json,
@@ -40,7 +41,7 @@ from common.cli import (
     write_arrays,
 )
 from common.installation import python_command
-from common.sim.distractors import DistractorConfig
+from common.sim.distractors import DistractorConfig, davis_clips
 from common.sim.envs import make_env
 from common.sim.experts import Expert, ExpertName, RandomPlay, load_expert
 from common.sim.rendering import describe_renderer
@@ -50,6 +51,9 @@ from common.tasks import get_task, is_meta_world
 SPLITS = ("train", "test")
 Render = Literal["clean", "distractor", "both"]
 TIMED_STEPS = 5
+DATA_PRESETS = (*PRESETS, "starter")
+# Train and test transitions of --starter. The method scripts label 128,000.
+STARTER = {"dcs": (450_000, 50_000), "dmw": (150_000, 15_000)}
 # With noise the demonstrator stumbles, and shows how to recover. Correlated noise moves the joints farther.
 LAPTOP_NOISE: dict[str, Any] = {"action_noise": 0.2, "noise_correlation": 0.0}
 CHEETAH_NOISE: dict[str, Any] = {"action_noise": 0.15, "noise_correlation": 0.8}
@@ -110,8 +114,12 @@ class Args:
     """correlation of --action-noise between consecutive steps, from 0 to below 1"""
     check: bool = field(default=False, kw_only=True)
     """make nothing; only refuse a folder that was begun with other settings"""
+    starter: bool = field(default=False, kw_only=True)
+    """the paper's distractors in under 10 GB; a method script without a preset makes it on a machine with a GPU"""
 
     def __post_init__(self) -> None:
+        if self.starter and (self.quick or self.laptop):
+            raise UserError("--starter, --quick and --laptop are presets; give one of them")
         if self.seed < 0:
             raise UserError(f"--seed {self.seed} is negative; give 0 or more")
         if not 0 <= self.action_noise < math.inf:
@@ -142,10 +150,14 @@ def laptop_defaults(env: str) -> Args:
     )
 
 
-def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
+def defaults(env: str, quick: bool, laptop: bool = False, starter: bool = False) -> Args:
     """The defaults for a task; the other arguments on the command line override them."""
     task = get_task(env)
     dmw = task.suite == "dmw"
+    if starter:
+        train, test = STARTER[task.suite]
+        smaller = replace(defaults(env, quick=False), train_transitions=train, test_transitions=test)
+        return replace(smaller, expert="scripted" if dmw else "student", renders=("distractor",), starter=True)
     if laptop:
         return replace(laptop_defaults(env), **(LAPTOP_DMW if dmw else {}))
     if quick:
@@ -219,12 +231,12 @@ def require_same_flags(args: Args) -> None:
     old = {name: meta.get(name, value) for name, value in settings_of(defaults(args.env, args.quick)).items()}
     if old == new:
         return
-    flags = [f"--{name}" for name in PRESETS if old[name]]
-    if all(old[name] == new[name] for name in PRESETS):
+    flags = [f"--{name}" for name in DATA_PRESETS if old[name]]
+    if all(old[name] == new[name] for name in DATA_PRESETS):
         cause = "other settings: " + describe_changes(old, new)
     else:
         cause = f"another preset ({flags[0] if flags else 'none'})"
-    for name, value in settings_of(defaults(args.env, old["quick"], old["laptop"])).items():
+    for name, value in settings_of(defaults(args.env, old["quick"], old["laptop"], old["starter"])).items():
         if old[name] != value:
             flags += [f"--{name.replace('_', '-')}", *map(str, np.atleast_1d(old[name]))]
     resume = python_command("make_dataset.py", "--env", args.env, "--data-dir", str(args.data_dir), *flags)
@@ -322,6 +334,38 @@ def seconds_per_step(env: gymnasium.Env, expert: Expert) -> float:
     return float(np.median(seconds))
 
 
+def mask_names(env: str) -> list[str]:
+    return ["gt", "object"] if is_meta_world(env) else ["gt"]
+
+
+def gigabytes_of(args: Args, transitions: int) -> float:
+    """The size of the colors and masks of so many frames."""
+    return transitions * len(args.renders) * args.image_size**2 * (3 + len(mask_names(args.env)) / 8) / 1e9
+
+
+def begin_starter(args: Args) -> None:
+    """Prints what a starter dataset costs and gets DAVIS, with advice that also suits a method script's user."""
+    from common import advice  # only here: it imports torch
+
+    frames, paper = args.train_transitions + args.test_transitions, defaults(args.env, quick=False)
+    print(
+        f"A starter dataset of {args.train_transitions:,} train transitions takes {gigabytes_of(args, frames):.1f} GB, "
+        f"and distilled masks about {advice.distill_duration(frames, args.image_size)} on one core.\n"
+        f"For the paper's {paper.train_transitions:,} ({advice.dataset_gigabytes(args.env, quick=False)} GB), run "
+        f"`{advice.command('make_dataset.py', args.data_dir / 'paper' / args.env)}` and train with that --data-dir.",
+        flush=True,
+    )
+    if args.backgrounds == "davis" and "distractor" in args.renders and not args.davis_dir.exists():
+        try:
+            davis_clips(args.davis_dir, "train")
+        except UserError as error:
+            flags = ["--starter", "--backgrounds", "synthetic", "--renders", *args.renders]
+            raise UserError(
+                f"DAVIS cannot be downloaded ({error.__cause__ or error}). Put the archive's folder at "
+                f"{args.davis_dir}, or run `{advice.command('make_dataset.py', args.data_dir / args.env, *flags)}`"
+            ) from error
+
+
 def main(args: Args) -> None:
     from common.advice import duration  # only here: they import torch, which no worker needs
     from common.data import Dataset
@@ -340,6 +384,8 @@ def main(args: Args) -> None:
         require_preset(args, defaults(args.env, args.quick, args.laptop))
     if args.check:
         return
+    if args.starter:
+        begin_starter(args)
     clips = {}
     for split in SPLITS:  # what is missing (clips, the expert, OpenGL) shows here, or is downloaded once
         env, expert = make_player(args, split)
@@ -359,9 +405,7 @@ def main(args: Args) -> None:
                 needed += wanted
     random.shuffle(jobs)  # so that machines which share the work seldom make the same file
 
-    masks = ["gt", "object"] if is_meta_world(args.env) else ["gt"]
-    # Colours and masks of each pixel.
-    gigabytes = needed * len(args.renders) * args.image_size**2 * (3 + len(masks) / 8) / 1e9
+    gigabytes = gigabytes_of(args, needed)
     args.data_dir.mkdir(parents=True, exist_ok=True)
     free = shutil.disk_usage(args.data_dir).free / 1e9
     sizes = f"{folder}: {gigabytes:.2f} GB to write, {free:.2f} GB free"
@@ -370,7 +414,7 @@ def main(args: Args) -> None:
     print(sizes)
 
     settings = settings_of(args) | {"action_dim": get_task(args.env).action_dim, "shards": shards, "clips": clips}
-    for name in ("action_noise", "noise_correlation", "seed", "laptop"):
+    for name in ("action_noise", "noise_correlation", "seed", "laptop", "starter"):
         if not settings[name]:  # runs and tables compare meta.json, also with datasets from before these flags
             del settings[name]
     advice = f"Repeat them to go on, take another --data-dir, or delete {folder}."
@@ -386,7 +430,7 @@ def main(args: Args) -> None:
     in_processes(make_shard, jobs, args.workers, args.env)
 
     datasets = [
-        Dataset(args.data_dir, args.env, split, render=render, mask_source="+".join(masks))
+        Dataset(args.data_dir, args.env, split, render=render, mask_source="+".join(mask_names(args.env)))
         for split in SPLITS
         for render in args.renders
     ]
@@ -401,4 +445,5 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    main(tyro.cli(Args, default=defaults(*env_and_presets(sys.argv[1:], Args.env)), description=__doc__))
+    preset = defaults(*env_and_presets(sys.argv[1:], Args.env), starter=has_switch(sys.argv[1:], "starter"))
+    main(tyro.cli(Args, default=preset, description=__doc__))

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import shlex
-import sys
 from pathlib import Path
 from typing import Any
 
 import torch
 
 from common.cli import UserError, read_json
-from common.installation import is_the_program, python_command
+from common.installation import python_command
 from common.tasks import get_task, is_meta_world
 
 # Rough rates, see docs/masks.md.
@@ -57,10 +55,7 @@ def has_old_data(folder: Path) -> bool:
 
 
 def no_dataset(folder: Path, quick: bool, script: Path | None = None) -> str:
-    """The message for a folder without meta.json. UserError if it holds nothing and its name is no task.
-
-    script: a method script, which would make the dataset itself with a preset.
-    """
+    """The message for a folder without meta.json. UserError if it is empty and no task's. `script` has no effect."""
     if has_old_data(folder):
         convert = f"`{python_command('import_data.py', 'legacy', str(folder.parent))} --data-dir NEW`"
         return f"{folder} has shards but no meta.json; if an earlier version made it, convert it with {convert}"
@@ -70,10 +65,7 @@ def no_dataset(folder: Path, quick: bool, script: Path | None = None) -> str:
         raise UserError(
             f"{folder.absolute()} has no meta.json; if it is elsewhere, give --data-dir. {error}"
         ) from error
-    if script and is_the_program(script):
-        small = shlex.join(["python", *sys.orig_argv[1:], "--laptop"])
-    else:
-        small = command("make_dataset.py", folder, "--quick" if quick else "--laptop", "--backgrounds", "synthetic")
+    small = command("make_dataset.py", folder, "--quick" if quick else "--laptop", "--backgrounds", "synthetic")
     ways = {"on a laptop": small, f"the paper's size, {gigabytes} GB": command("make_dataset.py", folder)}
     if get_task(folder.name).expert_score:  # one of the paper's tasks
         authors = python_command("import_data.py", "authors", folder.name, "--data-dir", str(folder.parent))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import dataclasses
 from collections.abc import Collection, Iterable
 from pathlib import Path
@@ -19,6 +20,13 @@ def field_name(word: str) -> str:
 
 def given_fields(words: Iterable[str]) -> set[str]:
     return {field_name(word) for word in words if word.startswith("--")}
+
+
+def value_of(words: list[str], name: str, default: Any) -> Any:
+    """What a command line gives a field, before the script has parsed it."""
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    parser.add_argument(*{f"--{name}", f"--{name.replace('_', '-')}"}, default=default)
+    return getattr(parser.parse_known_args(words)[0], name)
 
 
 def switches_of(script: ModuleType) -> set[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import builtins
 import contextlib
 import dataclasses
@@ -22,7 +21,7 @@ import h5py
 import numpy as np
 from tqdm import tqdm
 
-from common.arguments import PRESETS, given_fields, switches_of, with_switches
+from common.arguments import PRESETS, given_fields, switches_of, value_of, with_switches
 from common.system import end_on_interrupt, end_with_parent
 
 ABANDONED = 3600  # seconds after which a temporary file is one that a killed process left
@@ -167,7 +166,7 @@ def has_switch(argv: list[str], name: str) -> bool:
 
 
 def require_preset(args: Any, default: Any) -> None:
-    """UserError for `Args(laptop=True)`, which names a preset but has few of its values. default: the preset's."""
+    """Warns of `Args(laptop=True)`, which names a preset but has few of its values. default: the preset's."""
     plain = {field.name: field.default for field in dataclasses.fields(args)}
     changed = [name for name in plain.keys() - {"env", *PRESETS} if getattr(default, name) != plain[name]]
     missing = [name for name in changed if getattr(args, name) == plain[name] and name not in given_fields(sys.argv)]
@@ -175,7 +174,7 @@ def require_preset(args: Any, default: Any) -> None:
         if getattr(args, preset, False) and 2 * len(missing) > len(changed):
             flags = "quick=True" if preset == "quick" else "quick=False, laptop=True"
             remedy = f"dataclasses.replace(defaults({args.env!r}, {flags}), ...)"
-            raise UserError(f"Args({preset}=True) does not apply the preset; use {remedy}")
+            print(f"warning: Args({preset}=True) does not apply the preset; for that, use {remedy}", flush=True)
 
 
 def env_and_quick(argv: list[str], env: str) -> tuple[str, bool]:
@@ -185,18 +184,21 @@ def env_and_quick(argv: list[str], env: str) -> tuple[str, bool]:
     """
     if argv == sys.argv[1:]:
         start_script()
-    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
-    parser.add_argument("--env", default=env)
-    chosen, _ = parser.parse_known_args(argv)
-    return chosen.env, has_switch(argv, "quick")
+    return value_of(argv, "env", env), has_switch(argv, "quick")
 
 
 def env_and_presets(argv: list[str], env: str) -> tuple[str, bool, bool]:
-    """As `env_and_quick`, and whether the command line has --laptop. UserError if it has both presets."""
+    """As `env_and_quick`, and whether the command runs --laptop, given or not. UserError if it has both presets."""
+    from common.missing_data import falls_back  # only here: it imports this module, and torch
+
+    is_own = argv == sys.argv[1:] and not {"-h", "--help"} & {*argv}
     env, quick = env_and_quick(argv, env)
     laptop = has_switch(argv, "laptop")
     if quick and laptop:
         raise UserError("--quick and --laptop are two presets; give one of them")
+    if is_own and not quick and falls_back(env):
+        print("Without a GPU the paper's networks (--no-laptop) would take days, so this runs --laptop", flush=True)
+        laptop = True
     return env, quick, laptop
 
 

@@ -1,21 +1,23 @@
-"""With a preset, a method script makes what it lacks of a task's data, by running make_dataset.py and make_masks.py.
-
-The backgrounds are synthetic, so that only SAM is downloaded. A dataset of other settings is never added to.
-"""
+"""A method script makes what it lacks of a task's data, by running make_dataset.py and make_masks.py."""
 
 from __future__ import annotations
 
+import shlex
 import subprocess
 import sys
 from pathlib import Path
 from typing import Any, BinaryIO
 
 from common import advice
-from common.arguments import PRESETS, convert_paths
+from common.arguments import PRESETS, convert_paths, given_fields, value_of
 from common.cli import UserError, read_json
-from common.installation import ROOT, require_extra
+from common.data import Dataset
+from common.device import choose_device
+from common.installation import ROOT, is_the_program, require_extra
 from common.locks import lock
 from common.tasks import TASKS
+
+FALLBACK = "laptop-by-default"  # marks a dataset that `falls_back` began; not in meta.json, which runs compare
 
 
 def preset_of(folder: Path) -> str | None:
@@ -62,32 +64,67 @@ def turn(folder: Path) -> BinaryIO:
         return lock(path, wait=True)
 
 
-def make_missing_data(args: Any, script: str) -> None:
-    """Makes or finishes the dataset and the sam masks that a method script's arguments ask for, if they have a preset.
+def falls_back(env: str) -> bool:
+    """Whether this process, a script without a preset and a GPU, runs --laptop: never on data that a user chose."""
+    script = vars(sys.modules["__main__"])
+    if env not in TASKS or not {"Args", "Run"} <= script.keys() or "laptop" in given_fields(sys.argv):
+        return False
+    folder = Path(value_of(sys.argv[1:], "data_dir", getattr(script["Args"], "data_dir", "data")), env)
+    if (folder / "meta.json").exists() or advice.has_old_data(folder):
+        is_free = (folder / FALLBACK).exists() and preset_of(folder) == "laptop"
+    else:
+        is_free = "make_missing_data" in script
+    device = value_of(sys.argv[1:], "device", getattr(script["Args"], "device", "auto"))
+    return is_free and choose_device(device).type == "cpu"
 
-    script: its file, for the advice if there is neither a preset nor a dataset.
-    """
+
+def name_other_data(args: Any, script: Path, folder: Path, render: str, name: str) -> None:
+    """Says whose dataset a run has, and how it gets its own in folders `name`. UserError if this one cannot serve."""
+    start = ["python", *sys.orig_argv[1:]] if is_the_program(script) else []
+    own = shlex.join([*start, "--data-dir", str(args.data_dir / name), "--runs-dir", str(args.runs_dir / name)])
+    whose, remedy = f"{folder} is the dataset of --{preset_of(folder)}", f"This run gets its own with `{own}`"
+    if preset_of(folder) in PRESETS and not (args.quick or args.laptop):
+        remedy += f"; or add --{preset_of(folder)}"
+    try:
+        dataset = Dataset(args.data_dir, args.env, "train", render=render)
+        dataset.labelled(max(args.num_labels, default=0) if args.stages == "all" else 0, args.seed)
+    except UserError as error:
+        raise UserError(f"{whose}: {error}. {remedy}") from error
+    print(f"warning: {whose}. {remedy}", flush=True)
+
+
+def make_missing_data(args: Any, script: str) -> None:
+    """Makes or finishes the dataset and the sam masks that the arguments of a method script, this file, ask for."""
     convert_paths(args)
     folder, render = args.data_dir / args.env, "distractor" if args.distractors else "clean"
-    flags = [f"--{preset}" for preset in PRESETS if getattr(args, preset)]
-    is_begun = (folder / "meta.json").exists()
-    if args.env not in TASKS or (not is_begun and advice.has_old_data(folder)):
+    preset, begun = next((name for name in PRESETS if getattr(args, name)), "starter"), preset_of(folder)
+    if args.env not in TASKS or (not begun and ((folder / "meta.json").exists() or advice.has_old_data(folder))):
         return
-    if not flags:
-        if not is_begun:
-            raise UserError(advice.no_dataset(folder, quick=False, script=Path(script)))
-        return
+    renders = read_json(folder / "meta.json")["renders"] if begun else sorted({render, "distractor"})
+    if begun and (begun != preset or render not in renders):
+        name = preset.replace("starter", "default") + ("" if args.distractors else "-clean")
+        return name_other_data(args, Path(script), folder, render, name)
     has_sam = "sam" in args.mask_source.split("+")
     if not (lacks_files(folder) or (has_sam and lacks_distilled_masks(folder, render))):
         return
 
-    flags += ["--backgrounds", "synthetic"] + ([] if args.distractors else ["--renders", "both"])
-    if is_begun and not call("make_dataset.py", folder, *flags, "--check", is_quiet=True):
-        return  # opening it says what is missing, and how to make that
+    flags = [f"--{preset}"] + (["--renders", *renders] if begun or not args.distractors else [])
+    if preset != "starter":
+        flags += ["--backgrounds", "synthetic"]
+    elif not begun and choose_device(args.device).type == "cpu" and "laptop" not in given_fields(sys.argv):
+        raise UserError(advice.no_dataset(folder, quick=False))  # a program's own arguments, which would take days
+    elif args.clips_dir:
+        flags += ["--davis-dir", str(args.clips_dir)]
+    is_whole_starter = begun == "starter" and not lacks_files(folder)  # gets masks, whatever its backgrounds
+    if begun and not is_whole_starter and not call("make_dataset.py", folder, *flags, "--check", is_quiet=True):
+        return  # of other settings: opening it says what is missing, and how to make that
     if has_sam:
         require_extra("sam", "sam2")
     with turn(folder):
-        if not is_begun or lacks_files(folder):  # it refuses what another run has made meanwhile with another preset
+        if args.laptop and falls_back(args.env):
+            folder.mkdir(exist_ok=True)
+            (folder / FALLBACK).touch()
+        if not begun or lacks_files(folder):  # it refuses what another run has made meanwhile with another preset
             make("Making the dataset first, at the cost below", "make_dataset.py", folder, *flags)
         if has_sam and lacks_distilled_masks(folder, render):
             meta = read_json(folder / "meta.json")

@@ -2,14 +2,11 @@
 
 import re
 import shlex
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 import tiny_runs
 import tyro
-from checkout import ROOT
 
 import make_dataset
 import make_masks
@@ -83,7 +80,7 @@ def test_an_interrupted_dataset_is_finished(calls):
     before = files()
     (DATA / "train/00001.h5").unlink()
     train()
-    assert calls == ["make_dataset.py --quick --backgrounds synthetic"]
+    assert calls == ["make_dataset.py --quick --renders clean distractor --backgrounds synthetic"]
     assert files() == before
 
 
@@ -119,17 +116,6 @@ def test_a_failed_step_ends_the_run(calls):
     Path("student.pt").unlink()
     with pytest.raises(UserError, match=r"make_masks\.py failed"):
         train("--mask-source", "sam")
-
-
-def test_without_a_preset_nothing_starts_and_three_ways_are_named(tmp_path):
-    command = [sys.executable, str(ROOT / "masklam.py"), "--mask-source", "sam"]
-    _, laptop, paper, authors = subprocess.run(
-        command, cwd=tmp_path, capture_output=True, text=True
-    ).stderr.splitlines()
-    assert laptop.endswith("masklam.py --mask-source sam --laptop")
-    assert "260 GB" in paper and "make_dataset.py --env cheetah-run" in paper
-    assert "import_data.py authors cheetah-run" in authors
-    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.parametrize(

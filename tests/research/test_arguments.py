@@ -83,13 +83,14 @@ def test_sweep_of_a_switch(case, tmp_path):
     assert result("a")["args"]["loss_mask"] is False
 
 
-def test_a_preset_in_the_constructor_is_refused(case):
+def test_a_preset_in_the_constructor_runs_with_a_warning(case, capsys):
     case("notebook")
-    with pytest.raises(UserError, match=r"defaults\('d', quick=False, laptop=True\)"):
-        masklam.main(masklam.Args(env="d", laptop=True, stages="lam", lam_updates=1, batch_size=2, probe_size=2))
-    with pytest.raises(UserError, match=r"defaults\('cheetah-run', quick=True\)"):
-        make_dataset.main(make_dataset.Args(quick=True))
-    assert not Path("runs").exists()
+    short = {"stages": "lam", "lam_updates": 1, "batch_size": 2, "probe_size": 2, "variant": "a"}
+    masklam.main(masklam.Args(env="d", quick=True, **short))
+    assert "warning: Args(quick=True) does not apply the preset" in capsys.readouterr().out
+    assert "trained" in result("a") and result("a")["args"]["idm_scale"] == masklam.Args.idm_scale
+    make_dataset.main(make_dataset.Args(laptop=True, check=True))
+    assert "defaults('cheetah-run', quick=False, laptop=True)" in capsys.readouterr().out
 
 
 def test_paths_may_be_strings(case):

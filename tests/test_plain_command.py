@@ -1,0 +1,225 @@
+"""A method script without a preset or a dataset, and one that meets another preset's dataset. All sizes are tiny."""
+
+import gc
+import re
+import runpy
+import shlex
+import shutil
+import sys
+from functools import partial
+from pathlib import Path
+from unittest import mock
+
+import fake_gpu
+import pooch
+import pytest
+import torch
+import tyro
+from checkout import ROOT
+from PIL import Image
+
+import make_dataset
+import make_masks
+import masklam
+from common import cli, missing_data, pictures
+from common.cli import UserError, read_json
+from reports.runs import read_runs
+from segmentation.student import Student, save_student
+
+pytestmark = pytest.mark.slow
+
+DATA = Path("data/cheetah-run")
+SMALL = "--num-videos 1 --image-size 32 --episode-length 10 --train-transitions 40 --test-transitions 10 "
+SMALL += "--shard-transitions 20 --workers 1 --quality fast"
+TINY = "--lam-updates 1 --decoder-updates 1 --policy-updates 1 --batch-size 4 --latent-dim 4 --probe-size 5 "
+TINY += "--idm-scale 1 --fdm-scale 1 --policy-scale 1 --eval-episodes 1 --eval-steps 2 --eval-envs 1 --num-labels 30"
+CPU = f"python masklam.py {TINY} --device cpu --no-compile"
+GPU = f"python masklam.py {TINY} --device meta --compile --mask-source sam"
+
+
+def run(command, sizes=""):
+    """Runs a command line in this process. Datasets are small, and `sizes` changes them further."""
+    _, script, *words = shlex.split(command)
+    if script == "-m":
+        script = f"{words.pop(0)}.py"
+    if script.endswith("make_dataset.py"):
+        words += f"{SMALL} {sizes}".split()
+    argv = [script if Path(script).exists() else str(ROOT / script), *words]
+    gc.collect()  # an interrupted run's lock
+    with mock.patch.multiple(sys, argv=argv, orig_argv=["python", *argv]):
+        runpy.run_path(argv[0], run_name="__main__")
+
+
+def parsed(command):
+    """The defaults that a script chooses for a command line."""
+    with mock.patch.object(tyro, "cli", side_effect=InterruptedError) as parse, pytest.raises(InterruptedError):
+        run(command)
+    return parse.call_args.kwargs["default"]
+
+
+def proposed(message):
+    return re.search("`(.*?)`", str(message))[1]
+
+
+def only_result(runs="runs"):
+    (path,) = Path(runs).rglob("result.json")
+    return read_json(path)
+
+
+@pytest.fixture(autouse=True)
+def workspace(tmp_path, monkeypatch):
+    """An empty folder without a network. A random segmenter stands in for distillation."""
+    monkeypatch.chdir(tmp_path)
+    save_student(Student(32), Path("student.pt"))
+
+    def call(script, folder, *flags, is_quiet=False):
+        flags = ["--data-dir", str(folder.parent), *flags]
+        try:
+            if script == "make_dataset.py":
+                run(shlex.join(["python", script, *flags]))
+            else:
+                make_masks.main(make_masks.parse_args([*flags, "--student", "student.pt", "--device", "cpu"]))
+        except UserError as error:
+            print(error)
+            return False
+        return True
+
+    monkeypatch.setattr(missing_data, "call", call)
+    monkeypatch.setattr(cli, "end_on_interrupt", lambda: None)
+    monkeypatch.setattr(cli, "in_processes", lambda work, jobs, *_: [work(*job) for job in jobs])
+    monkeypatch.setattr(pooch, "HTTPDownloader", mock.Mock(side_effect=OSError("no network")))
+    for name in ("frame_rows", "curves", "contact_sheet"):
+        monkeypatch.setattr(pictures, name, lambda *args, **kwargs: None)
+
+
+@pytest.mark.parametrize("script", ["lapo", "masklam", "laom_labels", "laof", "lapo_slots"])
+def test_without_a_gpu_a_copy_of_each_method_takes_the_laptop_preset(script, monkeypatch):
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
+    shutil.copy(ROOT / f"{script}.py", "mine.py")
+    assert parsed("python mine.py --env push --track=False").laptop
+    for flags in ("--no-laptop", "--laptop false", "--quick", "--help", "--device meta", "--env robot"):
+        assert not parsed(f"python mine.py {flags}").laptop, flags
+    assert not Path("data").exists()
+
+
+def test_without_a_gpu_it_says_so_first_and_resumes_after_each_step(capsys):
+    command = f"{CPU} --mask-source sam --stages lam"
+    for step in ("common.cli.keep_settings", "common.cli.write_arrays", "make_masks.main", "common.run.Run.save"):
+        with mock.patch(step, side_effect=InterruptedError), pytest.raises(InterruptedError):
+            run(command)
+        assert re.match("Without a GPU .* days, so this runs --laptop\n", capsys.readouterr().out)
+    run(command)
+    (row,) = read_runs(Path("runs")).itertuples()
+    assert "laptop" in row.notes and row.folder.parent.name.startswith("laptop_")
+    for same in (command, f"{command} --laptop"):
+        run(same)
+        assert f"{row.folder} is finished" in capsys.readouterr().out
+    assert parsed("python baselines/bc.py --device cpu").laptop
+    assert not parsed("python make_dataset.py").laptop
+
+
+def test_a_program_with_the_papers_arguments_starts_nothing_on_a_cpu():
+    with pytest.raises(UserError, match="no dataset"):
+        masklam.main(masklam.Args(device="cpu"))
+    assert not Path("data").exists()
+
+
+@pytest.mark.parametrize("env", ["cheetah-run", "push"])
+def test_the_starter_has_the_papers_distractors_and_enough_labels(env):
+    starter, paper = parsed(f"python make_dataset.py --env {env} --starter"), make_dataset.defaults(env, False)
+    changed = {name for name, value in vars(paper).items() if getattr(starter, name) != value}
+    assert changed <= {"starter", "train_transitions", "test_transitions", "renders", "expert"}
+    assert starter.train_transitions >= max(masklam.defaults(env, False).num_labels)
+    assert make_dataset.gigabytes_of(starter, starter.train_transitions + starter.test_transitions) < 10
+
+
+@pytest.fixture
+def losses(monkeypatch):
+    """A fake GPU, and the losses that were computed on it."""
+    losses = []
+
+    def on_cuda(loss_fn, *args):
+        with fake_gpu.cuda_with_autocast():
+            losses.append(loss_fn(*args)["loss"])
+        return {"loss": torch.zeros((), requires_grad=True)}
+
+    autocast = torch.autocast
+    monkeypatch.setattr(torch, "autocast", lambda kind, *a, **k: autocast(kind.replace("meta", "cpu"), *a, **k))
+    monkeypatch.setattr(torch, "compile", lambda loss_fn, **options: partial(on_cuda, loss_fn))
+    with fake_gpu.MetaDevice():
+        yield losses
+
+
+@pytest.mark.filterwarnings("ignore:.*copying from a non-meta parameter")
+def test_with_a_gpu_it_makes_the_starter_and_trains_the_papers_networks(losses, capsys):
+    Path("clips/ImageSets/2017").mkdir(parents=True)
+    for clip in ("train", "val"):
+        Path(f"clips/ImageSets/2017/{clip}.txt").write_text(clip)
+        Path(f"clips/JPEGImages/480p/{clip}").mkdir(parents=True)
+        for frame in range(3):
+            Image.effect_noise((48, 32), 50).convert("RGB").save(f"clips/JPEGImages/480p/{clip}/{frame:05d}.jpg")
+    command = f"{GPU} --clips-dir clips"
+    with mock.patch("common.cli.write_arrays", side_effect=InterruptedError), pytest.raises(InterruptedError):
+        run(command)
+    cost = capsys.readouterr().out
+    assert re.search(r"GB.*minutes.*paper's 9,000,000.*Rendering", cost, re.S)
+    run(command)
+    assert [(loss.device, loss.dtype) for loss in losses] == [(fake_gpu.CUDA, torch.float32)] * 3
+    result = only_result()
+    assert result["distilled"] and "policy-30" in result and not result["args"]["laptop"]
+    assert missing_data.preset_of(DATA) == "starter" and read_json(DATA / "meta.json")["backgrounds"] == "davis"
+    run(command)
+    assert "is finished" in capsys.readouterr().out
+
+    with pytest.raises(UserError, match=r"another preset \(--starter\)") as error:
+        run("python make_dataset.py")
+    run(proposed(error.value))
+    run(proposed(cost), "--davis-dir clips --expert student")
+    assert "starter" not in read_json(Path("data/paper/cheetah-run/meta.json"))
+
+
+def test_without_davis_one_line_gives_a_way_on(capsys):
+    command = f"{CPU} --no-laptop --mask-source sam --stages lam"
+    with pytest.raises(UserError, match="the same command resumes"):
+        run(command)
+    line = capsys.readouterr().out.splitlines()[-1]
+    assert line.startswith("DAVIS cannot be downloaded (no network)")
+    run(proposed(line))
+    run(command)
+    assert only_result()["distilled"]
+
+
+@pytest.mark.parametrize(("first", "flags"), [("quick", "--laptop"), ("laptop", ""), ("starter", "--quick")])
+def test_a_run_on_another_presets_data_works_as_before_and_says_so_first(first, flags, capsys):
+    run(f"python make_dataset.py --{first} --backgrounds synthetic --data-dir mine")
+    capsys.readouterr()
+    run(f"{CPU} --stages lam --data_dir=mine {flags}")
+    line = capsys.readouterr().out.splitlines()[0]
+    assert line.startswith(f"warning: mine/cheetah-run is the dataset of --{first}.")
+    assert only_result()["args"]["laptop"] == (flags == "--laptop")
+    run(proposed(line))
+    assert "is the dataset of" not in capsys.readouterr().out
+    assert len(list(Path("runs").rglob("lam.pt"))) == 2
+
+
+@pytest.mark.parametrize(
+    ("first", "flags", "cause"),
+    [
+        ("quick", "--laptop --mask-source sam", "not 30 to label"),
+        ("laptop", "", "not 30 to label.*or add --laptop"),
+        ("laptop", "--laptop --no-distractors", "no clean frames"),
+    ],
+)
+def test_data_that_cannot_serve_is_refused_with_a_command_that_works(first, flags, cause):
+    run(f"python make_dataset.py --{first} --backgrounds synthetic", "--train-transitions 20")
+    with pytest.raises(UserError, match=f"is the dataset of --{first}: .*{cause}") as error:
+        run(f"{CPU} --no-policy-mask {flags}")
+    assert not Path("runs").exists()
+    run(proposed(error.value))
+    assert "policy-30" in only_result()
+
+
+def test_a_dataset_that_a_clean_run_began_gets_the_other_masks():
+    run(f"{CPU} --stages lam --laptop --no-distractors")
+    run(f"{CPU} --stages lam --laptop --mask-source sam --runs-dir second")
+    assert only_result("second")["distilled"]
