@@ -13,6 +13,10 @@ from types import ModuleType
 from typing import Any
 
 from compat.names import MOVED
+from compat.shadowed import is_shadowed, make_way
+
+if is_shadowed("extras"):
+    make_way("extras", MOVED)
 
 
 def attributes_by_module() -> "dict[str, dict[str, str]]":
