@@ -77,8 +77,9 @@ def test_training_from_the_package(origin, site, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PYTHONPATH", str(site))
     shutil.copy(site / "masklam.py", "mine.py")
-    refusal = subprocess.run([sys.executable, "mine.py"], capture_output=True, text=True).stderr
-    advice = re.search(r"python (-m make_dataset .*)", refusal)
+    program = "import mine; mine.main(mine.Args(device='cpu'))"  # as a command, it would make the dataset
+    refusal = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True).stderr
+    advice = re.search(r"GB: python (-m make_dataset .*)", refusal)
     assert advice, refusal
     sizes = "--train-transitions 20 --test-transitions 20 --episode-length 10 --workers 1"
     python(*shlex.split(f"{advice[1]} --quick --backgrounds synthetic {sizes}"))
