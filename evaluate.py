@@ -1,7 +1,8 @@
-"""Roll out the policy of a finished run again: for more episodes, other ones, or with other backgrounds.
+"""Evaluate a finished run again: roll out its policy on other episodes or backgrounds, or probe its latent actions.
 
     python evaluate.py runs/masklam/push/default/seed1 --episodes 200 --seed 1 --capture-video
     python evaluate.py runs/masklam/push/default/seed1 --backgrounds synthetic
+    python evaluate.py masklam-cheetah --probes
 
 Each evaluation gets a file in evaluations/ of the run's folder, or of runs/shipped/NAME; result.json stays as it is.
 What is not given is as in the run. Recordings have no simulator: they get the open-loop error on the test split.
@@ -13,10 +14,12 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
+import torch
 import tyro
 
 from common import evaluation
@@ -27,9 +30,13 @@ from common.device import describe, get_device
 from common.run import format_metrics, origin, without_nan
 from common.tasks import get_task
 from extras.aligned import Aligned
+from trained import branches, probes
 from trained.control import dataset_meta, finished_budget, load_policy, scene_of
-from trained.loading import find_run
+from trained.loading import find_run, load_run
 from trained.outputs import output_folder
+
+ROLLOUT_FLAGS = ("episodes", "seed", "steps", "backgrounds", "num_videos", "capture_video")
+BRANCH_FLAGS = ("branches", "branch_masks", "branches_dir")
 
 
 @dataclass
@@ -53,14 +60,22 @@ class Args:
     envs: int | None = None
     """environments that run side by side, a process each"""
     data_dir: Path | None = None
-    """folder of the datasets; only meta.json and the test split are read"""
+    """folder of the datasets"""
     clips_dir: Path | None = None
     """folder of DAVIS, or of the clips that made the dataset, if they are elsewhere now"""
     device: str = "auto"
     """cuda, cuda:N or cpu; auto takes the GPU if there is one"""
+    probes: bool = False
+    """instead of rollouts: least-squares, ridge and counterfactual probes; the default for a run without a policy"""
+    branches: int = 2000
+    """samples of the counterfactual probe; 0 skips it"""
+    branch_masks: str | None = None
+    """gt or gt+object: the simulator's masks on the branches; None: the run's kind"""
+    branches_dir: Path | None = None
+    """where branches are kept for all runs on a dataset; None: in --data-dir"""
 
     def __post_init__(self) -> None:
-        for name, least in {"episodes": 1, "steps": 1, "envs": 1, "seed": 0, "num_videos": 0}.items():
+        for name, least in {"episodes": 1, "steps": 1, "envs": 1, "seed": 0, "num_videos": 0, "branches": 0}.items():
             if (value := getattr(self, name)) is not None and value < least:
                 raise UserError(f"--{name.replace('_', '-')} {value}: must be at least {least}")
 
@@ -137,20 +152,58 @@ def file_name(count: int, settings: dict[str, Any]) -> str:
     return "_".join(parts)
 
 
-def main(args: Args) -> dict[str, Any]:
-    convert_paths(args)
-    args = replace(args, run=find_run(args.run))
-    device = get_device(args.device)
+def refuse_flags(args: Args, names: tuple[str, ...], reason: str) -> None:
+    for name in names:
+        if getattr(args, name) != getattr(Args, name):
+            raise UserError(f"--{name.replace('_', '-')}: {reason}")
+
+
+def evaluate_latents(args: Args, test_set: Dataset, device: torch.device) -> dict[str, Any]:
+    script, run_args, model, _ = load_run(args.run, args.device)
+    run_args = replace(run_args, data_dir=args.data_dir or run_args.data_dir)
+    encode = partial(script.encode, model.to(device), args=run_args)
+    offset = getattr(run_args, "offset", 1)  # LAPO-Slots compares frames that lie further apart
+    output = output_folder(args.run) / "evaluations"
+    render = test_set.render
+    settings: dict[str, Any] = {}
+    metrics: dict[str, Any] = {}
+    if args.branches and render != "video":
+        source = (args.branch_masks or run_args.mask_source) if "masks" in script.FIELDS else "gt"
+        recipes = probes.mask_recipes(args.run, run_args.data_dir / run_args.env, render, source)
+        parent = args.branches_dir or run_args.data_dir
+        clips_dir = args.clips_dir or run_args.clips_dir
+        folder = branches.render_branches(parent, test_set.meta, render, clips_dir, args.branches)
+        made = {name: branches.segment_branches(folder, render, *recipes[name], device) for name in recipes}
+        splits = branches.open_branches(folder, render, "+".join(made.get(name, name) for name in source.split("+")))
+        trained_offset = max(offset, getattr(run_args, "max_offset", 1))
+        metrics = probes.counterfactual_probes(encode, script.FIELDS, device, [*splits.values()], trained_offset)
+        settings = {"branches": args.branches, "masks": source, "frames": folder.name.rpartition("-")[2]}
+    try:
+        if not test_set.shards:
+            raise UserError("it needs the run's dataset")
+        dataset = probes.open_dataset(args.run, run_args, script.FIELDS)
+    except UserError as error:
+        metrics |= evaluation.not_measured("nmse", str(error)) | evaluation.not_measured("ridge_nmse", str(error))
+    else:
+        metrics |= probes.dataset_probes(encode, script.FIELDS, device, dataset, 10 * run_args.probe_size, offset)
+
+    metrics = without_nan(metrics)
+    path = output / ("_".join(["probes", *(f"{name}={value}" for name, value in settings.items())]) + ".json")
+    write_json(path, settings | origin(Path(__file__), device) | metrics)
+    print(f"{path}: NMSE, and that of each action dimension")
+    for name, value in metrics.items():
+        if errors := metrics.get(f"{name}_per_dimension"):
+            print(f"{name:30} {value:.3f}  ", *(f"{each:.2f}" for each in errors))
+    if remarks := format_metrics({name: value for name, value in metrics.items() if not isinstance(value, float)}):
+        print(remarks)
+    return metrics
+
+
+def evaluate_policy(args: Args, run_args: dict[str, Any], test_set: Dataset, device: torch.device) -> dict[str, Any]:
     count = finished_budget(args.run, args.num_labels)
-    run_args = read_json(args.run / "result.json")["args"]
-    test_set = find_test_set(args, run_args)
     act = load_policy(args.run, test_set.meta, device, count)
 
     if test_set.render == "video":
-        for name in ("episodes", "seed", "steps", "backgrounds", "num_videos", "capture_video"):
-            if getattr(args, name) is not getattr(Args, name):
-                flag = f"--{name.replace('_', '-')}"
-                raise UserError(f"{flag}: {test_set.folder.parent} holds recordings, and has no simulator to roll out")
         if run_args.get("align") and (scene := scene_of(act)):
             test_set = Aligned(test_set, scene)
         options = SimpleNamespace()
@@ -167,6 +220,24 @@ def main(args: Args) -> dict[str, Any]:
     write_json(path, {"num_labels": count} | settings | origin(Path(__file__), device) | metrics)
     print(f"policy-{count}: {format_metrics(metrics)}")
     return metrics
+
+
+def main(args: Args) -> dict[str, Any]:
+    convert_paths(args)
+    args = replace(args, run=find_run(args.run))
+    device = get_device(args.device)
+    result = read_json(args.run / "result.json")
+    test_set = find_test_set(args, result["args"])
+    if test_set.render == "video":
+        reason = f"{test_set.folder.parent} holds recordings, and has no simulator"
+        refuse_flags(args, ROLLOUT_FLAGS + BRANCH_FLAGS, reason)
+    has_only_lam = "trained" in result and not any(name.startswith("policy-") for name in result)
+    if args.probes or has_only_lam:
+        reason = "it is for rollouts, not --probes" if args.probes else f"{args.run} has no finished policy"
+        refuse_flags(args, (*ROLLOUT_FLAGS, "num_labels", "envs"), reason)
+        return evaluate_latents(args, test_set, device)
+    refuse_flags(args, BRANCH_FLAGS, "it needs --probes")
+    return evaluate_policy(args, result["args"], test_set, device)
 
 
 if __name__ == "__main__":

@@ -13,6 +13,8 @@ from typing import Any
 import tyro
 
 from common.cli import UserError, read_json, start_script, write_json
+from trained.loading import find_run
+from trained.outputs import output_folder
 
 METRICS = ("core_minutes", "dead", "untrained", "trained", "slots", "slot_overlap", "policy-", "idm-", "decoder-")
 
@@ -34,6 +36,7 @@ def describe(folder: Path) -> dict[str, Any]:
         for name, value in read_json(folder / "args.json").items()
         if name.startswith("data.") and not name.endswith(("_dir", ".clips", ".shards"))
     }
+    probes = sorted(output_folder(folder, for_writing=False).glob("evaluations/probes*.json"))
     return {
         "command": re.sub(r" --(data|runs|clips)-dir \S+", "", last["command"]),
         **{name: last[name] for name in ("commit", "machine", "torch")},
@@ -41,11 +44,12 @@ def describe(folder: Path) -> dict[str, Any]:
         "commits": {name: stage["commit"] for name, stage in result["stages"].items()},
         "minutes": {name: stage["minutes"] for name, stage in result["stages"].items()},
         **{name: value for name, value in result.items() if name.startswith(METRICS)},
+        **({"probes": [read_json(path) for path in probes]} if probes else {}),
     }
 
 
 def main(args: Args) -> None:
-    write_json(args.record, {"runs": [describe(folder) for folder in args.runs]})
+    write_json(args.record, {"runs": [describe(find_run(folder)) for folder in args.runs]})
 
 
 if __name__ == "__main__":

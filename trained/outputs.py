@@ -9,10 +9,10 @@ from common.cli import UserError
 from trained.loading import SHIPPED
 
 
-def output_folder(run: Path) -> Path:
+def output_folder(run: Path, for_writing: bool = True) -> Path:
     """The run's own folder; runs/shipped/NAME for a shipped run, since that belongs to the installation."""
     if run.resolve().parent == SHIPPED.resolve():
         return Path("runs", "shipped", run.resolve().name)
-    if not os.access(run, os.W_OK):
+    if for_writing and not os.access(run, os.W_OK):
         raise UserError(f"{run} cannot be written; use a copy of it")
     return run

@@ -73,7 +73,9 @@ def make_env(
     )
 
 
-def make_test_env(meta: dict[str, Any], render: str, clips_dir: Path | None, max_steps: int | None) -> DistractingEnv:
+def make_test_env(
+    meta: dict[str, Any], render: str, clips_dir: Path | None, max_steps: int | None, masks: bool = False
+) -> DistractingEnv:
     """An environment as a data set was rendered, by its meta.json, but in front of its held-out clips.
 
     clips_dir: where the clips are now; None: where they were.
@@ -91,7 +93,7 @@ def make_test_env(meta: dict[str, Any], render: str, clips_dir: Path | None, max
         meta["env"],
         split="test",
         renders=(render,),
-        masks=False,
+        masks=masks,
         quality=meta["quality"],
         distractors=distractors,
         image_size=meta["image_size"],

@@ -1,0 +1,169 @@
+"""The counterfactual probe: its branches, planted latent actions, and evaluate.py --probes."""
+
+import contextlib
+import itertools
+import shutil
+from pathlib import Path
+
+import numpy as np
+import pytest
+import tiny_runs
+import torch
+import tyro
+from checkout import ROOT
+from old_versions import run_main
+
+import evaluate
+import make_dataset
+from common.cli import UserError, read_json, write_json
+from common.masks import iou
+from common.sim.envs import make_env
+from common.sim.experts import load_expert
+from segmentation.weights import MODEL
+from trained import branches, probes
+
+CPU = torch.device("cpu")
+
+
+def main(run, flags="") -> dict:
+    return evaluate.main(tyro.cli(evaluate.Args, args=[str(run), "--device", "cpu", *flags.split()]))
+
+
+@pytest.mark.parametrize(("task", "expert"), [("cheetah-run", "student"), ("push", "scripted")])
+def test_branches_leave_the_experts_episode_as_it_is(task, expert):
+    env, policy = make_env(task, renders=()), load_expert(task, expert)
+    played = list(itertools.islice(branches.play_branches(env, np.random.default_rng(0)), 6))
+    observation, _ = env.reset(seed=int(np.random.default_rng(0).integers(2**63)))
+    for row in (row for branch in played for row in branch[:3]):
+        observation, *_ = env.step(policy(observation["state"]))
+        assert row["pose"] == pytest.approx(env.data.qpos, abs=1e-4)
+
+
+@pytest.fixture(scope="module")
+def planted(tmp_path_factory):
+    """Branches of the real cheetah, whose frames are its state vectors."""
+    folder = tmp_path_factory.mktemp("branches")
+    meta = {"renders": ["clean"], "image_size": 8, "action_dim": 6, "shards": {"train": 4, "test": 4}}
+    write_json(folder / "meta.json", meta)
+    played = branches.play_branches(make_env("cheetah-run", renders=()), np.random.default_rng(0))
+    shown = ([row | {"clean/observation": row["state"].view(np.uint8)} for row in branch] for branch in played)
+    for split, shard in itertools.product(meta["shards"], range(4)):
+        branches.write_shard(folder / split / f"{shard:05d}.h5", itertools.islice(shown, 120))
+    return list(branches.open_branches(folder, "clean").values())
+
+
+def states(batch):
+    return batch["frames"].view(torch.float32)
+
+
+def test_a_z_of_the_state_tells_nothing(planted):
+    metrics = probes.counterfactual_probes(lambda batch: states(batch)[:, :3].flatten(1), ["frames"], CPU, planted, 4)
+    for name in ("k1", "k4", "without_future"):
+        assert metrics[f"counterfactual_{name}_per_dimension"] == pytest.approx([1] * 6, abs=0.05)
+    assert metrics["counterfactual_pose_k4"] < metrics["counterfactual_pose_k1"] < 0.6
+
+
+def test_a_z_of_the_action_tells_the_dimensions_that_it_holds(planted):
+    metrics = probes.counterfactual_probes(lambda batch: batch["action"][:, :4], ["action"], CPU, planted, 4)
+    for name in ("k1", "k4"):
+        assert metrics[f"counterfactual_{name}_per_dimension"] == pytest.approx([0, 0, 0, 0, 1, 1], abs=0.05)
+
+
+@pytest.mark.parametrize(("trained_offset", "pairs"), [(1, {(2, 3), (3, 4), (4, 5), (5, 6)}), (10, {(2, 3), (2, 6)})])
+def test_a_model_gets_the_offsets_that_it_knows(planted, trained_offset, pairs):
+    place = {state.tobytes(): row % 7 for split in planted for row, state in enumerate(split.load("state"))}
+    seen = set()
+
+    def encode(batch):
+        pair = states(batch)[:, [2, -1]]
+        seen.add(tuple(place[state.tobytes()] for state in pair[0].numpy()))
+        return pair.flatten(1)
+
+    metrics = probes.counterfactual_probes(encode, ["frames"], CPU, planted, trained_offset)
+    assert seen == pairs | {(2, 2)}
+    assert metrics["counterfactual_k4"] < 0.6 and metrics["counterfactual_without_future"] > 0.95
+
+
+@pytest.fixture(scope="module")
+def simulated(tmp_path_factory, folder):
+    workspace = tmp_path_factory.mktemp("probes")
+    shutil.copy(folder / "raft.pth", workspace)
+    shutil.copy(ROOT / "masklam.py", workspace / "mine.py")
+    with contextlib.chdir(workspace):
+        sizes = "--image-size 32 --episode-length 25 --train-transitions 100 --test-transitions 25 --workers 1"
+        run_main(make_dataset, f"--env walker-run --quick {sizes} --backgrounds synthetic --renders distractor")
+    return workspace
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("script", [*tiny_runs.SCRIPTS, "mine"])
+def test_stage_1_of_every_script_gets_all_probes(script, simulated, monkeypatch):
+    monkeypatch.chdir(simulated)
+    monkeypatch.syspath_prepend(simulated)
+    tiny_runs.run(script, simulated, "--env=walker-run", "--variant=x", "--stages=lam", "--lam-updates=2")
+    run = Path("runs", script, "walker-run/x/seed1")
+    metrics = main(run, "--branches 20")
+    assert metrics["nmse"] == pytest.approx(read_json(run / "result.json")["trained"]["nmse"], rel=0.02)
+    assert len(metrics["ridge_nmse_per_dimension"]) == len(metrics["counterfactual_k4_per_dimension"]) == 6
+    (record,) = run.glob("evaluations/probes*.json")
+    assert read_json(record).items() >= metrics.items()
+    assert len(list(Path("data").glob("*-branches-*"))) == 1
+    with pytest.raises(UserError, match=r"--episodes: .* has no finished policy"):
+        main(run, "--episodes 3")
+
+
+@pytest.mark.slow
+def test_recordings_get_the_ridge_probe(data_dir, tmp_path):
+    tiny_runs.run("lapo", tmp_path, "--env=planted", f"--data-dir={data_dir}", "--stages=lam", "--lam-updates=2")
+    metrics = main(*tmp_path.glob("runs/lapo/planted/*/seed1"))
+    assert 0 < metrics["ridge_nmse"] < 1.5 and "counterfactual_k1" not in metrics
+
+
+@pytest.mark.slow
+def test_branches_get_the_runs_masks_and_resume(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    metrics = main("masklam-cheetah", "--probes --branches 20")
+    assert metrics["ridge_nmse"] is None
+    (recipe,) = Path("data").glob("*/distilled-*.json")
+    batch = branches.open_branches(recipe.parent, "distractor", recipe.stem)["test"].batch
+    masks, true_masks = batch(np.arange(2, 35, 7), None, ["masks", "agent"]).values()
+    assert 0.8 < iou(masks.numpy(), true_masks.numpy()).mean() < 1
+
+    lost, *kept = sorted(recipe.parent.glob("*/?????.h5"))
+    lost.unlink()
+    written = [path.stat().st_mtime_ns for path in kept]
+    assert main("masklam-cheetah", "--probes --branches 20") == metrics
+    assert main("masklam-cheetah", "--probes --branches 20 --branch-masks gt") != metrics
+    assert [path.stat().st_mtime_ns for path in kept] == written
+
+
+@pytest.mark.slow
+def test_sam_tracks_the_branches_of_a_run_with_tracked_masks(simulated, tmp_path, monkeypatch):
+    build_sam = pytest.importorskip("sam2.build_sam")
+    predictor = build_sam.build_sam2_video_predictor(build_sam.HF_MODEL_ID_TO_FILENAMES[MODEL][0], device="cpu")
+    torch.save({"model": predictor.state_dict()}, tmp_path / "random.pt")
+    meta = read_json(simulated / "data/walker-run/meta.json")
+    meta["sam masks"] = {"checkpoint": str(tmp_path / "random.pt"), "resolution": 64}
+    write_json(tmp_path / "args.json", {f"data.{name}": value for name, value in meta.items()})
+    monkeypatch.setattr(branches, "SHARDS", {"train": 1, "test": 1})
+    folder = branches.render_branches(tmp_path, meta, "distractor", None, 2)
+    (recipe,) = probes.mask_recipes(tmp_path, tmp_path, "distractor", "sam+gt").values()
+    name = branches.segment_branches(folder, "distractor", *recipe, CPU)
+    masks = branches.open_branches(folder, "distractor", name)["test"].read("masks", np.arange(7)[None])
+    assert name.startswith("tracked") and masks.shape == (1, 7, 128)
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ("--probes --seed 0", "--seed: it is for rollouts"),
+        ("--branches 5", "--branches: it needs --probes"),
+        ("--probes --branches -1", "must be at least 0"),
+        ("--probes --branch-masks gt+object", "no object masks that can be made"),
+    ],
+)
+def test_mistakes_show_before_rendering(flags, message, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(UserError, match=message):
+        main("masklam-cheetah", flags)
+    assert not list(tmp_path.iterdir())
