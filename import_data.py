@@ -28,7 +28,7 @@ from common.cli import UserError, keep_settings, start_script
 from common.tasks import TASKS
 from compat import legacy
 from extras.action_columns import Column
-from importers.dataset import adding, identity, resume, write_dataset
+from importers.dataset import adding, content, identity, resume, write_dataset
 from importers.readers import second_camera
 from importers.readers.arrays import Arrays, Hdf5, read_arrays
 from importers.readers.authors import (
@@ -55,6 +55,7 @@ def read(args: Videos | Lerobot | Arrays, only_frames: bool = False) -> list[Rec
     else:
         args = replace(args, action="none", actions=None) if only_frames else args
         recordings = read_lerobot(args) if isinstance(args, Lerobot) else read_arrays(args)
+    content.report_fit(recordings, args)
     if not args.second_camera:
         return recordings
     seconds = read(replace(args, camera=args.second_camera, second_camera=None), only_frames=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 import sys
 from collections import Counter
@@ -149,6 +150,7 @@ class Recording:
     fingerprint: str = ""  # of its frames; empty if they cannot be read
     depth_range: tuple[float, float] | None = None  # of depth maps: the values that become black and white
     task: str = ""
+    ends: str | None = None  # of arrays: the --episode-ends by which it was cut out of them
 
     @property
     def is_labelled(self) -> bool:
@@ -176,6 +178,14 @@ def decoded(recording: Recording, deep: bool = False) -> Iterator[np.ndarray]:
     if recording.clip.suffix.lower() == ".gif":
         return media.frames(recording.clip, recording.times)
     return media.distinct_frames(recording.clip, recording.times, recording.skip_if_broken, deep)
+
+
+def frames_of(recording: Recording, numbers: np.ndarray) -> Iterator[np.ndarray]:
+    """Frames by ascending numbers, which may repeat."""
+    distinct, counts = np.unique(numbers, return_counts=True)
+    part = replace(recording, times=recording.times[distinct], frames=distinct, action=np.empty((len(distinct), 0)))
+    for frame, count in zip(decoded(part), counts):
+        yield from itertools.repeat(frame, count)
 
 
 def without_broken(recordings: list[Recording], problem_of: Callable[[Recording], str | None]) -> list[Recording]:

@@ -18,7 +18,7 @@ from tqdm import tqdm
 from common.cli import UserError, atomic_path, in_processes, write_json
 from extras.action_columns import Column
 from importers.actions.clock import RESTS
-from importers.dataset import resume
+from importers.dataset import content, resume
 from importers.dataset.columns import with_columns
 from importers.dataset.identity import MAX_NAMED
 from importers.dataset.shards import check_mask_shape, has_actions_of, make_shard, starts_with
@@ -192,6 +192,7 @@ def import_episodes(episodes: list[Recording], args: Settings, folder: Path, pla
     else:
         for job in tqdm(jobs, args.name, unit="file", disable=None):
             make_shard(*job)
+    content.check_shards(plan.shards)
 
 
 def find_undecodable(recordings: list[Recording], workers: int) -> dict[str, str]:

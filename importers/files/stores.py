@@ -87,6 +87,11 @@ class NpzArray:
         return load(self.path, self.key, self.path.stat().st_mtime_ns)[index]
 
 
+def npz_arrays(path: Path) -> list[NpzArray]:
+    with zipfile.ZipFile(path) as archive:
+        return [NpzArray(path, archive, name) for name in archive.namelist() if name.endswith(".npy")]
+
+
 class EpisodeArray:
     """One episode of an array that has an axis of episodes."""
 
@@ -124,9 +129,7 @@ def open_store(path: Path) -> Iterator[Any]:
     """An h5py.File, a zarr.Group, or a dictionary of an npz's arrays."""
     kind = store_format(path)
     if kind == "npz":
-        with zipfile.ZipFile(path) as archive:
-            arrays = [NpzArray(path, archive, name) for name in archive.namelist() if name.endswith(".npy")]
-        yield {array.key: array for array in arrays if not array.dtype.hasobject}  # pickles are never loaded
+        yield {array.key: array for array in npz_arrays(path) if not array.dtype.hasobject}  # pickles are never loaded
     elif kind == "zarr":
         import zarr  # only here: it is optional
 
@@ -155,6 +158,14 @@ def is_camera(array: Any) -> bool:
         is_stack = is_bytes and array.shape[1] in (6, 9, 12) and array.shape[3] > 4
         return 3 in (array.shape[1], array.shape[3]) or is_stack or (is_bytes and array.shape[3] in (1, 4))
     return is_encoded(array)
+
+
+def is_frame_stack(array: Any, axis: int) -> bool:
+    """Whether an axis holds each row's last frames: in most rows that change, they move up by one place."""
+    rows = np.linspace(0, array.shape[0] - 2, min(32, max(array.shape[0] - 1, 0)), dtype=int).tolist()
+    pairs = (np.moveaxis(array[row : row + 2], axis, 1) for row in rows)
+    shifted = [np.array_equal(old[1:], new[:-1]) for old, new in pairs if (old[1:] != new[1:]).any()]
+    return sum(shifted) > len(shifted) / 2
 
 
 @dataclass(frozen=True)

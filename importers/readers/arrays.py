@@ -34,6 +34,7 @@ from importers.readers.pixels import Convention, as_upright_rgb
 from importers.recordings import SPLITS, Recording, Settings
 
 MAX_LISTED = 12
+MAX_STACK = 32  # frames
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -51,7 +52,8 @@ class Arrays(Settings):
     none imports only frames. By default those of the layout, or the only candidate"""
     episode_ends: str | None = None
     """where one array holds many episodes: the keys that tell them apart, joined by commas, as in done or done:first
-    (flags on the last or first frame, ids, ends, starts, lengths); a number of frames; or none. None: inferred"""
+    (flags on the last or first frame; next, if the next frame is the last; ids, ends, starts, lengths); a number of
+    frames, or a time limit as in done,200:limit; or none. None: inferred"""
     episode_axis: Literal[0, 1] | None = None
     """of frames with five axes: 0 for (episodes, frames, ...), 1 for (frames, environments, ...); None: 0, if it is the
     shorter one"""
@@ -157,14 +159,22 @@ def demos_by_pattern(whole: Demo, frames: str, action: str) -> Iterator[Demo]:
 
 def along_episode_axis(whole: Demo, file: Any, axis: int | None) -> list[Demo]:
     """If a file's only frames have five axes, a demo for each episode, with the arrays that share its axis."""
-    shapes = [entry.shape for entry in whole.entries.values() if len(entry.shape) == 5 and 3 in entry.shape[2::2]]
-    if not shapes or any(entry.is_camera for entry in whole.entries.values()):
+    cameras = [key for key, entry in whole.entries.items() if len(entry.shape) == 5 and 3 in entry.shape[2::2]]
+    if not cameras or any(entry.is_camera for entry in whole.entries.values()):
         return []
-    if axis is None and shapes[0][1] < max(shapes[0][0], MAX_CAMERAS + 1):
+    shape = whole.entries[cameras[0]].shape
+    is_unclear = shape[1] < max(shape[0], MAX_CAMERAS + 1)
+    if is_unclear and shape[1] <= MAX_STACK and stores.is_frame_stack(file[cameras[0]], axis=1):
+        problem = f"{whole.path}: {cameras[0]} {shape} holds frame stacks; save only the newest, {cameras[0]}[:, -1]"
+        if axis != 0:
+            raise ChoiceError(f"{problem}. If each is meant as an episode, add --episode-axis 0")
+        if shape[1] > 2:  # pairs of frames are commonly meant as episodes
+            tqdm.write(f"warning: {problem}")
+    if axis is None and is_unclear:
         meanings = "0 for (episodes, frames, ...), or 1 for (frames, environments, ...)"
-        raise ChoiceError(f"{whole.path} has frames of shape {shapes[0]}; add --episode-axis {meanings}")
+        raise ChoiceError(f"{whole.path} has frames of shape {shape}; add --episode-axis {meanings}")
     axis = axis or 0
-    count = shapes[0][axis]
+    count = shape[axis]
     keys = [key for key, entry in whole.entries.items() if entry.shape[axis : axis + 1] == (count,)]
     first = {key: stores.array_of(file, key, (axis, 0)) for key in keys}
     entries = {key: Entry(array.shape, array.dtype, stores.is_camera(array)) for key, array in first.items()}
@@ -214,10 +224,11 @@ def split_episodes(demo: Demo, file: Any, args: Arrays) -> list[Demo]:
 
     starts = {0, frames}
     rules = []
-    for rule in ends.split(","):
+    for rule in sorted(ends.split(","), key=lambda rule: ":limit" in rule):  # a limit counts from the others' starts
         key, _, meaning = rule.strip().partition(":")
         if key.isdecimal() and int(key):
-            starts.update(range(0, frames, int(key)))
+            for start, stop in itertools.pairwise(sorted(starts) if meaning == "limit" else (0, frames)):
+                starts.update(range(start, stop, int(key)))
         elif demo.key(key) not in demo.entries or meaning not in ("", *layouts.MEANINGS):
             meanings = f"one of {', '.join(layouts.MEANINGS)}"
             raise ChoiceError(f"--episode-ends {rule}: expected a key of {demo.path}, or KEY:MEANING with {meanings}")
@@ -271,6 +282,22 @@ def listing(demo: Demo, problem: str, args: Arrays, *flags: str) -> UserError:
     more = f" and {len(keys) - MAX_LISTED} more" if keys[MAX_LISTED:] else ""
     command = python_command("import_data.py", "arrays", str(args.folder), "--name", args.name, *flags)
     return UserError(f"{demo.path} {problem}. Its arrays: {arrays or 'none'}{more}. Try `{command}`")
+
+
+def check_pickles(demos: list[Demo], args: Arrays) -> None:
+    """Lists the arrays that NumPy has pickled. UserError if they may be the frames, or are the actions."""
+    paths = sorted({demo.path for demo in demos if stores.store_format(demo.path) == "npz"}, reverse=True)
+    pickled = {array.key: path for path in paths for array in stores.npz_arrays(path) if array.dtype.hasobject}
+    wanted = [] if args.actions else [name.strip() for name in args.action.split(",")]
+    readable = {name for demo in demos for name in demo.arrays}
+    if wanted == ["action"] and not any(re.match(r"actions?([./]|$)", name) for name in readable):
+        wanted = [key for key in pickled if (match := layouts.ACTION_KEY.fullmatch(key)) and not match[3]]
+    needed = [key for key in pickled if key in {*wanted} - readable or not any(demo.cameras for demo in demos)]
+    if keys := needed or [*pickled]:
+        problem = f"{pickled[keys[0]]} has Python objects in {', '.join(keys)}, which are never unpickled"
+        if needed:
+            raise UserError(f"{problem}; save each key of a dictionary as an array of its own, and join ragged lists")
+        print(f"left out: {problem}")
 
 
 def choose_arrays(demos: list[Demo], args: Arrays) -> tuple[str, list[str]]:
@@ -349,6 +376,7 @@ def as_recording(demo: Demo, camera: str, features: list[str], args: Arrays) -> 
         action_names=actions.titles,
         logged=actions.logged,
         has_clock=bool(args.source_fps or demo.layout.fps),
+        ends=demo.layout.ends or "",
     )
 
 
@@ -365,6 +393,7 @@ def read_arrays(args: Arrays) -> list[Recording]:
     demos = find_demos(args.folder, args)[chosen.start : chosen.stop]
     if not demos:
         return []
+    check_pickles(demos, args)
     camera, features = choose_arrays(demos, args)
     for layout, path in {demo.layout: demo.path for demo in demos if demo.cameras}.items():
         fps = args.source_fps or layout.fps

@@ -17,7 +17,7 @@ from importers.files.stores import Entry, list_arrays
 ALOHA_FPS = 50  # a constant of its recorder, which the files do not store
 ACTION_KEY = re.compile(r"(.*[/_.])?(act|action|control|ctrl|command|cmd)s?([/_.].*)?", re.IGNORECASE)
 END_KEY = re.compile(f"{END_FLAG}|{EPISODE}")
-MEANINGS = ("last", "first", "ids", "ends", "starts", "lengths")
+MEANINGS = ("last", "first", "next", "ids", "ends", "starts", "lengths")
 
 
 @dataclass(frozen=True)
@@ -141,13 +141,13 @@ def infer_meaning(key: str, values: np.ndarray, frames: int) -> str:
 
 def episode_starts(key: str, meaning: str, values: np.ndarray, frames: int) -> np.ndarray:
     """The frames at which episodes begin, by an array that says so in one of the MEANINGS."""
-    if meaning in ("last", "first", "ids"):
+    if meaning in ("last", "first", "next", "ids"):
         if frames - len(values) not in (0, 1):
             raise ValueError(f"{key} has {len(values)} rows for {frames} frames")
         if meaning == "ids":
             return np.flatnonzero(values[1:] != values[:-1]) + 1
         marked = values == 2 if key.endswith("step_type") else values != 0  # dm_env's LAST
-        return np.flatnonzero(marked) + (meaning == "last")
+        return np.minimum(np.flatnonzero(marked) + {"first": 0, "last": 1, "next": 2}[meaning], frames)
     starts = np.cumsum(values, dtype=np.int64) if meaning == "lengths" else values.astype(np.int64)
     fits = 0 <= starts[0] and starts[-1] < frames if meaning == "starts" else starts[-1] == frames
     if not fits or (np.diff(starts) < 0).any():

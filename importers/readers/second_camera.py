@@ -13,7 +13,7 @@ import numpy as np
 from common import media
 from common.cli import UserError
 from importers.dataset.identity import MAX_NAMED
-from importers.recordings import Recording, Settings, decoded, without_broken
+from importers.recordings import Recording, Settings, frames_of, without_broken
 
 MAX_FRAMES_APART = 3  # at the ends of two recordings, in frames of the slower camera
 STILL, MOVED = 8, 24  # levels by which no color of a frozen view changes, and some color of a moving one does
@@ -40,14 +40,6 @@ def simultaneous(first: Recording, second: Recording) -> np.ndarray | None:
     if abs(own[-1] - other[-1]) > (MAX_FRAMES_APART + 0.5) * period:
         return None
     return np.searchsorted((other[:-1] + other[1:]) / 2, own)
-
-
-def frames_of(recording: Recording, numbers: np.ndarray) -> Iterator[np.ndarray]:
-    """Frames by ascending numbers, which may repeat."""
-    distinct, counts = np.unique(numbers, return_counts=True)
-    part = replace(recording, times=recording.times[distinct], frames=distinct, action=np.empty((len(distinct), 0)))
-    for frame, count in zip(decoded(part), counts):
-        yield from itertools.repeat(frame, count)
 
 
 def watch_for_stalls(tiles: Iterator[np.ndarray], times: np.ndarray, views: list[str]) -> Iterator[np.ndarray]:
