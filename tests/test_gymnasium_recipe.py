@@ -14,6 +14,13 @@ from common.data import Dataset
 
 RECIPE = (ROOT / "docs/videos.md").read_text().partition("## From a Gymnasium environment")[2]
 TINY = "--num-labels 20 --lam-updates 2 --decoder-updates 2 --policy-updates 2 --batch-size 4 --probe-size 4"
+DISCRETE = """
+def push(action):
+    assert env.action_space.contains(action), action  # as CartPole does, which needs pygame to render
+    return [0.3 if action else -0.3]
+
+env = gymnasium.wrappers.TransformAction(env, push, gymnasium.spaces.Discrete(2))
+"""
 
 
 def execute(code):
@@ -23,12 +30,16 @@ def execute(code):
 
 
 @pytest.mark.slow
-def test_from_an_environment_to_a_rollout(tmp_path, monkeypatch):
+@pytest.mark.parametrize("space", ["Box", "Discrete"])
+def test_from_an_environment_to_a_rollout(tmp_path, monkeypatch, space):
     monkeypatch.chdir(tmp_path)
     recipe = RECIPE.replace("64", "128")  # for the shipped segmenter, which stands in for SAM
     record, commands, roll_out = re.findall(r"```\w+\n(.*?)```", recipe, re.DOTALL)
     importing, masking, training = (line.removeprefix("python ") for line in commands.splitlines())
     record = record.replace("range(100)", "range(5)").replace("steps=200", "steps=20")
+    if space == "Discrete":
+        record = record.replace("frames, actions, episodes =", f"{DISCRETE}frames, actions, episodes =")
+        record = re.sub(r"actions.append\(.*", "actions.append(int(state @ [0.5, 10, 1, 1] > 0))", record)
     execute(f"{record}env.close()")
     python(f"{importing} --workers 1")
     splits = [Dataset("data", "pole", split) for split in ("train", "test")]
