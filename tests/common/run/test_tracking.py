@@ -1,7 +1,13 @@
-"""--track with the real Weights & Biases client, offline."""
+"""--track with the real Weights & Biases client, offline or with a mock server."""
 
+import gzip
 import json
+import threading
 from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from types import SimpleNamespace
+from unittest import mock
 
 import numpy as np
 import planted
@@ -10,6 +16,8 @@ import wandb
 from tiny_runs import run
 
 import keypoint_policy
+from common.cli import UserError, read_json
+from common.run.tracking import Tracker
 from common.video import write_video
 
 
@@ -74,3 +82,79 @@ def test_a_keypoint_policy_sends_both_stages_and_its_keypoints(finished, tmp_pat
     assert tracked["summary"]["policy-1000/open_loop"] == result["policy-1000"]["open_loop"]
     sent = {path.name.split("_")[0] for path in folder.glob("wandb/offline-*/files/media/*/*")}
     assert sent == {"curves", "keypoints"}
+
+
+def track(folder: Path, **settings) -> Tracker:
+    return Tracker(folder, "first", SimpleNamespace(env="push", **settings), {"script": "lapo"})
+
+
+@pytest.fixture
+def sweep(finished, tmp_path, monkeypatch):
+    """Sets the process up as a sweep's agent does for these values."""
+
+    def begin(**values) -> None:
+        (tmp_path / "point.yaml").write_text(json.dumps({name: {"value": value} for name, value in values.items()}))
+        for name, value in {"SWEEP_ID": "s", "RUN_ID": "swept", "SWEEP_PARAM_PATH": tmp_path / "point.yaml"}.items():
+            monkeypatch.setenv(f"WANDB_{name}", str(value))
+
+    return begin
+
+
+@pytest.mark.parametrize(("swept", "value"), [(500, (100,)), ([5, 6], (5,)), (5, None), ("1e-3", 1), ("a", Path("b"))])
+def test_a_swept_value_that_was_not_applied_is_refused(swept, value, sweep, tmp_path):
+    sweep(setting=swept)
+    with pytest.raises(UserError, match="the sweep sets setting to"):
+        track(tmp_path, setting=value)
+
+
+@pytest.mark.usefixtures("real_figures")
+@pytest.mark.slow
+def test_a_swept_run_records_the_id_that_the_sweep_gave_it(sweep, data_dir, tmp_path):
+    sweep(num_labels=100, lam_lr="1e-3", data_dir=f"{data_dir}/", track="true", note="not a flag")
+    flags = f"--env planted --data-dir {data_dir} --track --variant x --stages lam --lam-updates 1 --lam-lr 1e-3"
+    run("lapo", tmp_path, *flags.split())
+    assert read_json(tmp_path / "runs/lapo/planted/x/seed1/result.json")["wandb_id"] == "swept"
+
+
+def test_each_stage_is_charted_against_its_own_step(finished, tmp_path):
+    tracker = track(tmp_path)
+    with mock.patch.object(tracker.run, "define_metric", wraps=tracker.run.define_metric) as define:
+        for stage in ("lam", "lam", "policy"):
+            tracker.log(stage, 100, {"loss": 1})
+    assert define.call_args_list == [mock.call(f"{each}/*", step_metric=f"{each}/step") for each in ("lam", "policy")]
+
+
+class ServerWithADeletedRun(BaseHTTPRequestHandler):
+    """Refuses the id `first` with the status and message that W&B's users report, and accepts any other."""
+
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        request = json.loads(gzip.decompress(body) if self.headers["Content-Encoding"] == "gzip" else body)
+        status, answer = 200, {"data": {"viewer": {"id": "1", "entity": "me", "username": "me"}}}
+        answer["data"]["createRunFiles"] = {"runID": "1", "uploadHeaders": [], "files": []}
+        if "upsertBucket" in request.get("query", ""):
+            name = request["variables"].get("name")
+            bucket = {"id": "1", "name": name, "project": {"name": "p", "entity": {"name": "me"}}}
+            answer = {"data": {"upsertBucket": {"bucket": bucket}}}
+            if name == "first":
+                status = 409
+                answer = {"errors": [{"message": "run first was previously created and deleted; try a new run id"}]}
+        self.send_response(status)
+        self.end_headers()
+        self.wfile.write(json.dumps(answer).encode())
+
+
+@pytest.mark.slow
+def test_a_deleted_run_is_replaced(finished, tmp_path, monkeypatch, capsys):
+    with ThreadingHTTPServer(("127.0.0.1", 0), ServerWithADeletedRun) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        variables = {"MODE": "online", "BASE_URL": f"http://127.0.0.1:{server.server_port}", "API_KEY": "0" * 40}
+        for name, value in (variables | {"INIT_TIMEOUT": "15"}).items():
+            monkeypatch.setenv(f"WANDB_{name}", value)
+        wandb.setup(wandb.Settings(x_disable_stats=True, x_disable_meta=True, x_disable_machine_info=True))
+        try:
+            assert track(tmp_path).run.id != "first"
+        finally:
+            wandb.teardown()
+            server.shutdown()
+    assert "the W&B run first was deleted" in capsys.readouterr().out
