@@ -3,7 +3,7 @@
     python reproduce.py main-table --env cheetah-run                 # prints a command a line
     python reproduce.py main-table --env cheetah-run --jobs 4        # runs four at a time, one per GPU
     python reproduce.py all --slurm partition=gpu time=48:00:00      # submits them as job arrays
-    python reproduce.py all --laptop                                 # runs them at a laptop's size, on all cores
+    python reproduce.py all --laptop                                 # runs them at a laptop's size
     python make_figures.py                                           # tables and figures of what is there
 
 Data sets and masks that are missing are made first. Finished runs end at once and stopped ones go on, so repeat the
@@ -17,16 +17,13 @@ import os
 import re
 import shlex
 import shutil
-import subprocess
 import sys
-from collections import deque
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Literal
 
-import torch
 import tyro
 
 from common.advice import dataset_gigabytes, duration
@@ -34,13 +31,20 @@ from common.arguments import PRESETS, convert_paths, with_switches
 from common.cli import UserError, read_json, start_script
 from common.data import Dataset
 from common.installation import python_command, require_extra
-from common.run.saved_script import NOTICE, USE_SAVED_SCRIPT
+from common.missing_data import preset_of
 from common.system import cpu_count
 from common.tasks import TASKS
 from reports import overnight, recorded
-from reports.flags import check_flags, flags_for
+from reports.flags import DATA_SCRIPTS, SOURCES, by_field, check_flags, flags_for, value_of
+from reports.jobs import Step, check_gpus, job_limits, run_plan
+from reports.jobs import run_here as run_here
+from reports.jobs import shared as shared
+from reports.jobs import visible_gpus as visible_gpus
 from reports.paper import ABLATIONS, DCS, DMW, EXTRA_METHODS, METHODS, SEEDS
 from reports.runs import read_runs
+from reports.slurm import JOB as JOB
+from reports.slurm import MAX_ARRAY_SIZE, submit_plan
+from reports.slurm import submit as submit
 from reports.summary import summary
 
 
@@ -67,7 +71,7 @@ class Args:
     jobs: int = 0
     """run the commands on this machine, so many at a time; with --slurm: at most so many at a time"""
     slurm: list[str] | None = None
-    """submit them to Slurm; options of sbatch beside gpus-per-node=1 cpus-per-task=16 mem=64G time=24:00:00"""
+    """submit them to Slurm; options of sbatch, overruling gpus-per-node=1 cpus-per-task=16 mem=64G time=24:00:00"""
     dry_run: bool = False
     """only print the commands, even with --jobs or --slurm"""
     table: bool = False
@@ -75,17 +79,7 @@ class Args:
     trackers: int = 1
     """with --slurm: jobs, a GPU each, that share SAM's tracking of a render; --jobs alone starts one per GPU"""
     laptop: bool = False
-    """the scripts' --laptop on small datasets, in data/overnight and runs/overnight; it runs them, one for each core"""
-
-
-@dataclass
-class Step:
-    """Commands that may run side by side, by name."""
-
-    commands: dict[str, str]
-    needs: str = ""  # the step that must have succeeded
-    after: str = ""  # a step that must have ended
-    is_tracking: bool = False  # its command may be started once for each GPU
+    """the scripts' --laptop on small datasets, in data/overnight and runs/overnight; it runs as many at once as fit"""
 
 
 def experiments(methods: list[str], quick: bool) -> dict[str, tuple[list[str], list[str]]]:
@@ -154,18 +148,23 @@ def planned_runs(args: Args) -> list[tuple[str, str, int]]:
     return planned
 
 
+def scripts_of(args: Args) -> list[str]:
+    return sorted({run.split()[0] for _, run, _ in planned_runs(args)})
+
+
 def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
     """The commands of all runs, by task and name. further: flags for the method scripts."""
     by_task: dict[str, dict[str, str]] = {}
-    planned = planned_runs(args)
-    scripts = sorted({run.split()[0] for _, run, _ in planned})
+    scripts = scripts_of(args)
     check_flags(scripts, further)
     passed_on = {}
     for script in scripts:
         passed_on[script], left_out = flags_for(script, scripts, further)
+        if script not in SOURCES and (needed := {"--quick", "--laptop", "--runs-dir"}.intersection(left_out)):
+            raise UserError(f"{min(needed)} is no flag of {script}")
         if left_out:
             print(f"{script} runs without {', '.join(left_out)}, which it does not have", file=sys.stderr)
-    for env, run, seed in planned:
+    for env, run, seed in planned_runs(args):
         script, *flags = run.split()
         if flags[:1] == ["--mask-source"]:
             flags[1] = sam_masks(args.data_dir / env, distilled=flags[1] == "sam-distilled")
@@ -197,26 +196,44 @@ def is_there(args: Args, env: str, masks: str = "gt", render: str = "distractor"
     return masks == "gt" or all(split.has_masks for split in splits)
 
 
-def data_steps(args: Args, env: str, runs: dict[str, str]) -> tuple[dict[str, Step], dict[str, str]]:
+def is_distilled(args: Args, settings: Path, runs: dict[str, str]) -> bool:
+    """Whether masks are, or will be. With a preset `sam` is, as in the scripts, unless the row MaskLAM@SAM needs it."""
+    if settings.exists():
+        return bool(read_json(settings).get("distilled"))
+    if settings.stem == "sam":
+        return (args.quick or args.laptop) and not any("mask-source=sam_" in name for name in runs)
+    return settings.stem == "sam-distilled"
+
+
+def data_steps(
+    args: Args, env: str, runs: dict[str, str], further: Sequence[str] = ()
+) -> tuple[dict[str, Step], dict[str, str]]:
     """The steps that make what a task's runs lack, and for each run the last of them that it needs, if any."""
     steps, dataset = {}, ""
+    for_dataset, for_masks = (flags_for(script, scripts_of(args), further)[0] for script in DATA_SCRIPTS)
+    given = by_field(further)
     if not is_there(args, env):
         dataset = f"data_{env}"
         words = ["--quick"] if args.quick else []
         if args.laptop:
             words = overnight.dataset_flags(env, needs_clean="clean" in map(render_of, runs.values()))
-        words += ["--backgrounds", args.backgrounds]
+        words += ["--backgrounds", args.backgrounds, *for_dataset]
         steps[dataset] = Step({dataset: python("make_dataset.py", env, args, *words)})
     needs = dict.fromkeys(runs, dataset)
-    for source, distilled in (("sam", False), ("sam-distilled", True)):
+    sources = {name: value_of(shlex.split(command), "mask_source", "gt").split("+") for name, command in runs.items()}
+    for masks in ("sam", "sam-tracked", "sam-distilled"):
+        settings = args.data_dir / env / f"{masks}.json"
         previous = ""  # two renders that start at once would both take the name of the masks
         for render in ("distractor", "clean"):
-            users = [name for name in runs if f"mask-source={source}_" in name and render_of(runs[name]) == render]
-            if not users or is_there(args, env, masks := sam_masks(args.data_dir / env, distilled), render):
+            users = [name for name in runs if masks in sources[name] and render_of(runs[name]) == render]
+            if not users or is_there(args, env, masks, render):
                 continue
-            flags = render_flags(args.data_dir / env / f"{masks}.json", [runs[name] for name in users])
+            distilled = is_distilled(args, settings, runs)
+            flags = render_flags(settings, [runs[name] for name in users])
             words = (overnight.mask_flags(env) if args.laptop else ["--distill"]) if distilled else []
             words += ["--name", masks] if masks != "sam" else []
+            words += [] if distilled else with_switches(given.get("compile", []), ["compile"])
+            words += given.get("device", []) + for_masks
             step = f"masks_{env}_{masks}_{render if flags else 'both'}"
             command = python("make_masks.py", env, args, *words, *flags)
             steps.setdefault(step, Step({step: command}, dataset, previous, is_tracking=not distilled))
@@ -225,22 +242,37 @@ def data_steps(args: Args, env: str, runs: dict[str, str]) -> tuple[dict[str, St
     return steps, needs
 
 
-def data_command(args: Args, env: str, runs: dict[str, str]) -> str:
+def data_command(args: Args, env: str, runs: dict[str, str], further: Sequence[str] = ()) -> str:
     """Makes the data set of a task, and SAM's masks if runs need them; empty if they are there."""
-    steps, _ = data_steps(args, env, runs)
+    steps, _ = data_steps(args, env, runs, further)
     return " && ".join(command for step in steps.values() for command in step.commands.values())
 
 
-def plan(args: Args, by_task: dict[str, dict[str, str]]) -> tuple[dict[str, Step], list[Step]]:
+def plan(
+    args: Args, by_task: dict[str, dict[str, str]], further: Sequence[str] = ()
+) -> tuple[dict[str, Step], list[Step]]:
     """The missing data of all tasks, and the runs in groups that need the same."""
     data: dict[str, Step] = {}
     groups: dict[str, Step] = {}
     for env, runs in by_task.items():
-        steps, needs = data_steps(args, env, runs)
+        steps, needs = data_steps(args, env, runs, further)
         data |= steps
         for name, need in needs.items():
             groups.setdefault(need, Step({}, need)).commands[name] = runs[name]
     return data, list(groups.values())
+
+
+def warn_of_other_data(args: Args, env: str, steps: list[str], further: list[str]) -> None:
+    """Says if a task's existing data is another preset's, or leaves flags without a step."""
+    wanted = next((preset for preset in PRESETS if getattr(args, preset)), "paper")
+    if (preset := preset_of(args.data_dir / env)) not in (None, wanted):
+        folders = ["--data-dir", str(args.data_dir / wanted), "--runs-dir", str(args.runs_dir / wanted)]
+        remedy = f"for the {wanted} dataset: {python_command('reproduce.py', *sys.argv[1:], *folders)}"
+        print(f"warning: the runs will use {args.data_dir / env}, a --{preset} dataset; {remedy}", file=sys.stderr)
+    for script, step in zip(DATA_SCRIPTS, (f"data_{env}_", f"masks_{env}_")):
+        words, _ = flags_for(script, scripts_of(args), further)
+        if words and not any(f"{name}_".startswith(step) for name in steps):
+            print(f"warning: {env} does not need {script}, so {shlex.join(words)} has no effect", file=sys.stderr)
 
 
 def check_disk(args: Args, envs: list[str]) -> None:
@@ -267,126 +299,6 @@ def print_cost(args: Args, by_task: dict[str, dict[str, str]]) -> None:
     gigabytes = sum(overnight.gigabytes(env) for env in by_task if f"data_{env}" in data)
     time = f"about {duration(60 * minutes / cores)} on {cores} core{'s' * (cores > 1)}, less if some have finished"
     print(f"Runs: {runs}. Time: {time}. Datasets to make: {gigabytes:.1f} GB.", file=sys.stderr, flush=True)
-
-
-def visible_gpus() -> list[str]:
-    """Their names for CUDA_VISIBLE_DEVICES; without any, one empty name."""
-    return os.environ.get("CUDA_VISIBLE_DEVICES", ",".join(map(str, range(torch.cuda.device_count())))).split(",")
-
-
-def shared(step: Step, trackers: int) -> dict[str, str]:
-    """The commands of a step, with that of tracking so many times: the processes share the shards."""
-    if not step.is_tracking or trackers <= 1:
-        return step.commands
-    return {f"{name}_{copy}": command for name, command in step.commands.items() for copy in range(trackers)}
-
-
-def run_here(commands: dict[str, str], at_once: int, logs: Path) -> int:
-    """Runs commands on this machine, a GPU or more for each while there are enough, and returns how many failed."""
-    gpus = visible_gpus()
-    free = deque(",".join(gpus[job % len(gpus) :: at_once]) for job in range(at_once))
-    # Threads that wait in a loop for their turn would take the cores from the other commands.
-    usual = {"OMP_WAIT_POLICY": "passive", "OMP_NUM_THREADS": str(max(1, cpu_count() // at_once))}
-
-    ended_so_far = itertools.count(1)
-
-    def execute(name: str) -> bool:
-        log = logs / f"{name.replace('/', '_')}.log"
-        environment = os.environ | usual | {"CUDA_VISIBLE_DEVICES": free.popleft(), USE_SAVED_SCRIPT: "1"}
-        with open(log, "a+", errors="replace") as file:
-            start = file.tell()
-            ended = subprocess.run(["bash", "-c", commands[name]], env=environment, stdout=file, stderr=file)
-            file.seek(start)
-            notices = "".join(line for line in file if line.startswith(NOTICE))
-        free.append(environment["CUDA_VISIBLE_DEVICES"])
-        progress = f" ({next(ended_so_far)} of {len(commands)})" if len(commands) > 1 else ""
-        print(f"{notices}{'FAILED' if ended.returncode else 'done'}{progress}: {log}", flush=True)
-        return ended.returncode == 0
-
-    with ThreadPoolExecutor(at_once) as pool:
-        return list(pool.map(execute, commands)).count(False)
-
-
-def run_plan(data: dict[str, Step], groups: list[Step], jobs: int, logs: Path) -> None:
-    """Makes the data step by step, since each takes all cores, and then starts the runs that have theirs."""
-    failed = 0
-    made = {""}
-    for name, step in data.items():
-        if step.needs in made:
-            commands = shared(step, min(jobs, len(visible_gpus())))
-            failures = run_here(commands, len(commands), logs)
-            failed += failures
-            made |= set() if failures else {name}
-    runs = {name: command for group in groups if group.needs in made for name, command in group.commands.items()}
-    if failed := failed + run_here(runs, jobs, logs):
-        waiting = sum(len(group.commands) for group in groups) - len(runs)
-        skipped = f" and {waiting} runs lack their data" if waiting else ""
-        raise UserError(f"{failed} commands failed{skipped}, see the logs; run the same command to try them again")
-
-
-MAX_ARRAY_SIZE = 1000  # Slurm's usual limit
-JOB = """#!/bin/bash
-export MASKLAM_USE_SAVED_SCRIPT=1
-commands=(
-{commands}
-)
-echo "${{commands[SLURM_ARRAY_TASK_ID]}}"
-# Before its time limit a task is queued again, to go on from its checkpoint. (SLURM_JOB_ID may be the whole array's.)
-trap 'scontrol requeue "${{SLURM_ARRAY_JOB_ID}}_$SLURM_ARRAY_TASK_ID"' USR1
-bash -c "${{commands[SLURM_ARRAY_TASK_ID]}}" &
-wait $!
-"""
-
-
-def submit(commands: list[str], args: Args, logs: Path, after: str = "", needs: str = "") -> str:
-    """Submits a job array, a task for each command, and returns its number.
-
-    after: arrays that must have ended, joined by colons.
-    needs: the array that must have succeeded, or this one is cancelled.
-    """
-    options = ["cpus-per-task=2", "mem=8G"] if args.laptop else ["gpus-per-node=1", "cpus-per-task=16", "mem=64G"]
-    options += ["time=24:00:00", *args.slurm]
-    options += [f"array=0-{len(commands) - 1}" + (f"%{args.jobs}" if args.jobs else "")]
-    options += ["requeue", "signal=B:USR1@60", f"output={logs}/slurm-%A_%a.log", "open-mode=append"]
-    if conditions := [f"{kind}:{array}" for kind, array in (("afterany", after), ("afterok", needs)) if array]:
-        options += [f"dependency={','.join(conditions)}", "kill-on-invalid-dep=yes"]
-    script = JOB.format(commands="\n".join(map(shlex.quote, commands)))
-    sbatch = ["sbatch", "--parsable", *(f"--{option}" for option in options)]
-    if not shutil.which("sbatch"):
-        raise UserError("--slurm: sbatch is not on the PATH; use --jobs alone to run on this machine")
-    ended = subprocess.run(sbatch, input=script, stdout=subprocess.PIPE, text=True)
-    if ended.returncode:
-        raise UserError(f"refused: {shlex.join(sbatch)}")  # and sbatch has said why
-    array = ended.stdout.strip().partition(";")[0]  # a cluster's name may follow
-    print(f"{len(commands)} tasks of array {array}, logs {logs}/slurm-{array}_*.log")
-    return array
-
-
-def submit_plan(data: dict[str, Step], groups: list[Step], args: Args, logs: Path) -> None:
-    """Submits an array for each step, which waits only for what it needs.
-
-    Slurm limits each array on its own, so under --jobs they take turns, as many together as fit.
-    """
-    steps = [*data.items(), *(("", group) for group in groups)]
-    masks = {name for name, step in steps if name.startswith("masks_")}
-    # Turns follow this order: runs that need no masks come before the tracking.
-    steps.sort(key=lambda item: (item[1].needs in masks, item[0] in masks))
-    arrays = {"": ""}
-    submitted: list[str] = []
-    earlier_turns: list[str] = []
-    running = 0
-    for name, step in steps:
-        commands = list(shared(step, args.trackers).values())
-        for first in range(0, len(commands), MAX_ARRAY_SIZE):
-            part = commands[first : first + MAX_ARRAY_SIZE]
-            if args.jobs and running + len(part) > args.jobs:
-                earlier_turns = submitted.copy()  # all of them: a cancelled array ends before those it waits for
-                running = 0
-            running += len(part)
-            after = ":".join(filter(None, dict.fromkeys([*earlier_turns, arrays[step.after]])))
-            submitted.append(submit(part, args, logs, after, arrays[step.needs]))
-        if name:
-            arrays[name] = submitted[-1]
 
 
 def print_table(args: Args) -> None:
@@ -417,6 +329,7 @@ def laptop_defaults(args: Args) -> Args:
 
 def main(args: Args, further: list[str]) -> None:
     convert_paths(args)
+    chooses_jobs = not args.jobs
     args = laptop_defaults(args) if args.laptop else args
     if args.table and not args.dry_run:
         require_extra("figures", "tabulate")
@@ -430,20 +343,32 @@ def main(args: Args, further: list[str]) -> None:
     further += [f"--{preset}" for preset in PRESETS if getattr(args, preset)]
     further += [] if args.runs_dir == Args.runs_dir else ["--runs-dir", str(args.runs_dir)]
     by_task = run_commands(args, further)
+    data, groups = plan(args, by_task, further)
+    for env in by_task:
+        warn_of_other_data(args, env, list(data), further)
+    device = value_of(further, "device", "auto")
+    if chooses_jobs and args.jobs:
+        limits = job_limits([command for group in groups for command in group.commands.values()], device)
+        cause = min(limits, key=limits.get, default=None)
+        if cause and limits[cause] < args.jobs:
+            args = replace(args, jobs=limits[cause])
+            print(f"Choosing --jobs {args.jobs}, limited by {cause}", file=sys.stderr)
     if args.laptop:
         print_cost(args, by_task)
     if args.dry_run or (not args.jobs and args.slurm is None):
-        commands = [data_command(args, env, runs) for env, runs in by_task.items()]
+        commands = [data_command(args, env, runs, further) for env, runs in by_task.items()]
         commands += [command for runs in by_task.values() for command in runs.values()]
         print(*filter(None, commands), sep="\n")
         return
-    data, groups = plan(args, by_task)
-    check_disk(args, [env for env in by_task if f"data_{env}" in data])
+    if args.slurm is None:
+        check_gpus(device, args.jobs)
+    if not by_field(further).keys() & {"train_transitions", "test_transitions", "image_size", "renders"}:
+        check_disk(args, [env for env in by_task if f"data_{env}" in data])  # it knows only the usual sizes
     logs = args.runs_dir / "logs"
     logs.mkdir(parents=True, exist_ok=True)
     os.environ["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"  # so that python is this one
     if args.slurm is not None:
-        submit_plan(data, groups, args, logs)
+        submit_plan(data, groups, args, logs, device)
         return
     run_plan(data, groups, args.jobs, logs)
     if args.table:

@@ -14,11 +14,12 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 import slurm
+import torch
 import tyro
 from slurm import wait_for
 
 import reproduce
-from common.cli import UserError, write_arrays, write_json
+from common.cli import UserError, read_json, write_arrays, write_json
 from common.run import difference
 from reproduce import Args
 
@@ -284,13 +285,67 @@ def test_slurm_arrays_take_turns_under_a_limit(folder, cluster, data_dir, capsys
 def test_flags_go_to_the_rows_that_have_them(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     Path("mine.py").touch()
-    further = "--mask-dilation -1 --no-loss-mask --probe_size=7 --num-labels 1 2 --typo 3"
+    further = "--mask-dilation -1 --no-loss-mask --probe_size=7 --num-labels 1 2 --own 3"
     args = Args("main-table", env=["push"], methods=["MaskLAM@GT", "IDM", "BC", "mine"], seeds=1)
     commands = reproduce.run_commands(args, further.split())["push"].values()
     assert [command.partition("--seed 1 ")[2] for command in commands] == [
-        further,
-        "--probe_size=7 --num-labels 1 2 --typo 3",
-        "--num-labels 1 2 --typo 3",
+        further.removesuffix(" --own 3"),
+        "--probe_size=7 --num-labels 1 2",
+        "--num-labels 1 2",
         further,
     ]
-    assert "baselines.idm runs without --mask-dilation, --no-loss-mask, which" in capsys.readouterr().err
+    assert "baselines.idm runs without --mask-dilation, --no-loss-mask, --own, which" in capsys.readouterr().err
+
+
+@pytest.mark.skipif(torch.cuda.is_available(), reason="needs a machine without a GPU")
+def test_an_unusable_gpu_is_named_before_any_data_is_made(stand_ins):
+    Path("go").touch()
+    with pytest.raises(UserError, match="a GPU is expected"):
+        reproduce.main(two_tasks(jobs=1), ["--device", "cuda"])
+    assert not stand_ins.read_text()
+
+
+@pytest.mark.slow
+def test_a_slurm_job_checks_its_gpu_before_rendering(stand_ins, cluster, capsys):
+    args = Args("main-table", ["reach"], ["MaskLAM@GT"], seeds=1, quick=True, slurm=SMALL)
+    reproduce.main(args, ["--device", "cuda:99"])
+    data, runs = re.findall(r"array (\d+)", capsys.readouterr().out)
+    wait_for(lambda: not queued(f"{data},{runs}", "%i"))
+    assert "GPU" in Path(f"runs/logs/slurm-{data}_0.log").read_text() and not stand_ins.read_text()
+
+
+@pytest.mark.parametrize(
+    ("options", "resources"),
+    [
+        ("gres=gpu:2", "CPUs/Task=16 MinMemoryNode=64G TresPerNode=2"),
+        ("gpus=2", "CPUs/Task=16 MinMemoryNode=64G TresPerJob=2"),
+        ("mem-per-cpu=1G", "CPUs/Task=16 MinMemoryCPU=1G TresPerNode=1"),
+        ("mem-per-gpu=3G", "CPUs/Task=16 MinMemoryNode=0 TresPerNode=1"),
+        ("cpus-per-gpu=4", "CPUs/Task=1 MinMemoryNode=64G TresPerNode=1"),
+    ],
+)
+def test_slurm_options_replace_our_defaults(options, resources, folder, cluster):
+    array = reproduce.submit(["true"], Args("all", slurm=["partition=gpu", "hold", options]), folder)
+    job = re.sub(r"gres.gpu:", "", slurm.output("scontrol", "show", "job", array))
+    assert re.findall(r"(?:CPUs/Task|MinMemory|TresPerNode|TresPerJob)\S+", job) == resources.split()
+
+
+def test_a_submission_that_is_refused_halfway_leaves_nothing_queued(folder, cluster, capsys, monkeypatch):
+    monkeypatch.setitem(reproduce.submit_plan.__globals__, "MAX_ARRAY_SIZE", 2000)  # more than the cluster allows
+    with pytest.raises(UserError, match="refused"):
+        reproduce.main(Args("main-table", ["push"], ["own"], seeds=1100, quick=True, slurm=[*SMALL, "hold"]), [])
+    (dataset,) = re.findall(r"array (\d+)", capsys.readouterr().out)
+    assert not queued(dataset, "%i")
+
+
+@pytest.mark.parametrize("preset", ["laptop", "quick", "starter"])
+def test_another_presets_dataset_is_named_with_a_command_for_the_papers(preset, folder, data_dir, capsys, monkeypatch):
+    meta = shutil.copytree(data_dir / "planted", Path("data/cheetah-run")) / "meta.json"
+    write_json(meta, read_json(meta) | {preset: True})
+    monkeypatch.setattr("sys.argv", "reproduce.py ablations --env cheetah-run".split())
+    reproduce.main(tyro.cli(Args), [])
+    warning, _, words = capsys.readouterr().err.partition("python -m reproduce")
+    assert f"data/cheetah-run, a --{preset} dataset" in warning
+    reproduce.main(tyro.cli(Args, args=shlex.split(words)), [])
+    out, err = capsys.readouterr()
+    assert "make_dataset --env cheetah-run --backgrounds davis --data-dir data/paper" in out and not err

@@ -3,8 +3,11 @@
 import shlex
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
+import psutil
 import pytest
+import torch
 import tyro
 
 import make_dataset
@@ -85,3 +88,28 @@ def test_from_nothing_to_a_claims_figure_at_a_tiny_size(tmp_path, monkeypatch, c
     nmse = runs.set_index("script").nmse
     figure = f"{nmse['masklam'] / nmse['lapo']:.2f} (no spread) on 1 of 14 tasks"
     assert claims.table(runs).ours[0].startswith(f"MaskLAM@SAM / LAPO < 1: {figure}")
+
+
+@pytest.mark.parametrize(
+    ("gpus", "gigabytes", "flags", "jobs"),
+    [
+        (0, 99, "", 6),
+        (2, 99, "", 2),
+        (2, 99, "--device cpu", 6),
+        (2, 99, "--device=cuda:1", 1),
+        (2, 1, "--jobs 5", 5),
+        (0, 16, "", 2),
+        (0, 11, "--shared-cache-dir cache", 4),
+        (0, 1, "", 1),
+    ],
+)
+def test_jobs_fit_the_gpus_and_the_free_memory(gpus, gigabytes, flags, jobs, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(reproduce, "cpu_count", lambda: 6)
+    monkeypatch.setitem(reproduce.run_here.__globals__, "CONTAINER_MEMORY", tmp_path / "none")
+    monkeypatch.setattr(psutil, "virtual_memory", lambda: SimpleNamespace(available=gigabytes * 1e9))
+    monkeypatch.setattr(torch.cuda, "device_count", lambda: gpus)
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", ",".join(map(str, range(gpus))))
+    words = f"main-table --laptop --dry-run --env cheetah-run {flags}".split()
+    reproduce.main(*tyro.cli(Args, args=words, return_unknown_args=True))
+    assert f" on {jobs} core" in capsys.readouterr().err

@@ -38,6 +38,10 @@ SlurmdParameters=config_overrides
 ReturnToService=2
 NodeName={host} NodeAddr=127.0.0.1 CPUs=2 RealMemory=2000
 PartitionName=all Nodes={host} Default=YES State=UP
+# A node that never starts, so that jobs may ask for GPUs.
+GresTypes=gpu
+NodeName=absent NodeAddr=127.0.0.1 CPUs=32 RealMemory=200000 Gres=gpu:2 State=FUTURE
+PartitionName=gpu Nodes=absent State=UP
 """
 
 
@@ -83,7 +87,9 @@ def cluster() -> Iterator[None]:
         munge = folder / "munge.socket"
         start("munged", "--foreground", f"--socket={munge}", *files, is_ready=munge.exists)
         start("slurmctld", "-D", is_ready=(folder / "slurmctld.pid").exists)
-        start("slurmd", "-D", is_ready=lambda: output("sinfo", "--noheader", "--format=%T") == "idle")
+        start(
+            "slurmd", "-D", is_ready=lambda: output("sinfo", "--partition=all", "--noheader", "--format=%T") == "idle"
+        )
         yield
-        output("scancel", "--partition=all")
+        output("scancel", "--me")
         wait_for(lambda: not output("squeue", "--noheader"))

@@ -58,7 +58,7 @@ def test_the_table_follows_the_jobs_and_shows_success(tmp_path, capsys, monkeypa
         amend(folder, {"policy-128000": {"return": 9.0, "success_rate": 0.75}})
         return 0
 
-    monkeypatch.setattr(reproduce, "run_here", run_here)
+    monkeypatch.setattr("reports.jobs.run_here", run_here)
     monkeypatch.setattr(reproduce, "check_disk", lambda *_: None)  # the dataset would take 117 GB
     _, rows = printed_table(capsys, tmp_path, "door-close", jobs=1)
     assert rows["LAPO"]["success rate"] == "0.75"
