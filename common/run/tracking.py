@@ -15,14 +15,16 @@ from common.installation import require_extra
 DEFAULT_PROJECT = "latent-actions"
 
 
-def as_flag_values(value: Any) -> list[float | Path]:
+def as_flag_values(value: Any) -> list[str]:
     """A setting in a form that is equal for 500 and (500,), "1e-3" and 0.001, or "data/" and Path("data")."""
+    if isinstance(value, dict):
+        value = sorted(value.items())
     if isinstance(value, tuple | list):
         return [each for item in value for each in as_flag_values(item)]
     try:
-        return [float(TRUTH.get(str(value).lower(), value))]
+        return [str(float(TRUTH.get(str(value).lower(), value)))]
     except (TypeError, ValueError):
-        return [Path(str(value))]
+        return [str(Path(str(value)))]
 
 
 class Tracker:
