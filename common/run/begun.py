@@ -38,10 +38,21 @@ def earlier_result(folder: Path, script: Path, settings: dict[str, Any], default
     return result if is_same and is_updated(script, folder / script.name) else {}
 
 
+def asked_for(result: dict[str, Any], script: Path, names: set[str]) -> bool:
+    """Whether a run was given these settings. If it only had them as defaults, they now ask for another run."""
+    words = [word for stage in result["stages"].values() for word in stage["command"].split()]
+    is_from_program = not any(script.stem in re.split("[./]", word) for word in words)
+    if is_from_program and not is_the_program(script):  # no command tells what that program asked for
+        return True
+    words += [f"--{part}" for part in split_difference(result["difference"], result["args"])]
+    return names - {"seed"} <= given_fields(words)
+
+
 def find_begun(folder: Path, script: Path, settings: dict[str, Any], defaults: dict[str, Any]) -> Path:
     """The folder of a run without --variant: `folder`, unless an earlier release began the run under another name."""
     if not (folder / "args.json").exists():
         for other in sorted(folder.parents[1].glob(f"*/{folder.name}")):
             if (result := earlier_result(other, script, settings, defaults)) and not result["args"]["variant"]:
-                return other
+                if asked_for(result, script, {name for name in defaults if settings[name] != defaults[name]}):
+                    return other
     return folder
