@@ -5,8 +5,8 @@
     python laom_labels.py --env push --quick
     python laom_labels.py --env cheetah-run --policy-scale 32
 
-Presets: --laptop is our recipe for two cores, and --quick tries the paper's code path in minutes. Both make a task's
-missing data. Without one, the sizes are the paper's, for a GPU.
+The defaults are the paper's, for a GPU. --quick tries the same code in minutes. --laptop is our recipe for two cores,
+in laptop_recipe/; it also runs if there is neither a GPU nor a dataset. A task's missing data is made first.
 
 One encoder embeds augmented stacks of three frames. The action head infers z from those at t and t+k; the observation
 head predicts the one at t+1, as a moving average of the encoder embeds it; a linear head on z learns true actions.
@@ -23,39 +23,41 @@ import math
 import sys
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
-from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Any, Literal
 
-import numpy as np
 import torch
 import torch.nn.functional as F
 import tyro
 from torch import Tensor, nn
 from tqdm import tqdm
 
-from common import cloning, evaluation, pictures
+from common import evaluation, pictures
 from common.cli import env_and_presets
 from common.data import Batch, Batches, Dataset, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
 from common.missing_data import make_missing_data
 from common.run import Run, read_metrics, seed_update
-from common.tasks import TASKS, is_meta_world
-from segmentation.foreground import Foreground
+from common.tasks import is_meta_world
+from laptop_recipe import cloning, flags
+from laptop_recipe.blocks import Patches
+from laptop_recipe.edits import describe_networks
+from laptop_recipe.help_page import help_in_groups
+from laptop_recipe.policy import DecodeFirst, HistoryPolicy
 
 # isort: split
 # --- method: imports ---
 from collections.abc import Iterator
-from dataclasses import field
 
 from common.cli import UserError
+from laptop_recipe.networks import code_networks
 
 # --- end method ---
 
 
 @dataclass
-class Args:
+class MethodArgs:
     env: str = "cheetah-run"
     """task to train on, see common/tasks.py; or the name of a data set that import_data.py made"""
     seed: int = 1
@@ -67,7 +69,7 @@ class Args:
     mask_source: str = "gt"
     """gt: the simulator's masks; gt+object: and of what can be moved (Meta-World); sam or others: of make_masks.py"""
     stages: Literal["lam", "all"] = "all"
-    """lam: end after the latent action model and its NMSE; the same command with all goes on from there"""
+    """lam: end after stage 1 and its NMSE; the same command with all resumes from there"""
     num_labels: tuple[int, ...] = (128_000,)
     """labelled transitions, drawn by whole episodes; several budgets train and evaluate a decoder each"""
     latent_dim: int = 128
@@ -125,10 +127,7 @@ class Args:
     """latent action model: weight decay; None: --weight-decay"""
 
     def __post_init__(self) -> None:
-        if self.lam_size is not None and (self.lam_size < 8 or self.lam_size % 8):
-            raise UserError(f"--lam-size {self.lam_size}: must be a positive multiple of 8")
-        if self.frame_codes and self.batch_size < 2:
-            raise UserError(f"--batch-size {self.batch_size}: the batch norm of --frame-codes needs at least 2")
+        flags.check_networks(self.lam_size, self.frame_codes, self.batch_size)
 
     # --- end method ---
     probe_size: int = 10_000
@@ -137,61 +136,15 @@ class Args:
     """episodes of the decoded policy on held-out backgrounds"""
     eval_steps: int | None = None
     """steps per episode; None: the task's"""
-    eval_envs: int = 20
-    """environments that run side by side, a process each"""
-    data_dir: Path = Path("data")
-    """folder of the data sets"""
-    runs_dir: Path = Path("runs")
-    """folder of the runs"""
-    clips_dir: Path | None = None
-    """folder of the clips that made the data set, if they are elsewhere now"""
-    variant: str = ""
-    """name of the run's folder; empty: made from the arguments that differ from the defaults"""
-    device: str = "auto"
-    """cuda, cuda:N or cpu; auto takes the GPU if there is one"""
-    compile: bool = torch.cuda.is_available()
-    """torch.compile the loss"""
-    log_every: int = 100
-    """updates between two lines of metrics"""
-    checkpoint_minutes: float = 5
-    """time between two checkpoints; a rerun goes on from the last one"""
-    track: bool = False
-    """send metrics, results and figures to Weights & Biases too"""
-    wandb_project_name: Annotated[str | None, tyro.conf.arg(aliases=["--wandb-project"])] = None
-    """W&B project; None: WANDB_PROJECT, or latent-actions"""
-    wandb_entity: str | None = None
-    """W&B team or user; None: WANDB_ENTITY, or your default"""
-    capture_video: bool = False
-    """save the first evaluation episodes as policy-<labels>.mp4, also of a finished run"""
-    laptop: bool = False
-    """not the paper's setup: the flags below and a schedule that give a working policy on two cores"""
-    encoder: Literal["impala", "patch"] = "impala"
-    """convolutions of the encoders and the FDM. impala: the paper's; patch: two strided layers, far cheaper"""
-    decode_first: bool = False
-    """decode the latent actions of all videos from the labels, and then clone these actions"""
-    history: int = 3
-    """with --decode-first: frames that the policy sees"""
-    crop: bool = False
-    """with --decode-first: the policy sees only the part of the frame in which the agent's masks lie"""
-    policy_batch_size: int | None = None
-    """with --decode-first: transitions in one update of the policy; None: --batch-size"""
-    cpu_bfloat16: bool = False
-    """train in bfloat16 on a processor that has it natively (AVX-512 BF16)"""
-    clip_steps: int = 16
-    """with --decode-first: consecutive transitions that the policy trains on together, sharing their frames' codes"""
-    policy_shift: int = 0
-    """with --decode-first: largest random shift of the policy's frames in training, in pixels"""
-    policy_mask: bool = False
-    """with --decode-first: the policy holds a segmenter, and sees only the agent and the scenery of all episodes"""
-    pretrain_encoder: bool = False
-    """with --decode-first: first train the policy's encoder on single frames, then its MLP on the frozen codes"""
-    censored_loss: bool = False
-    """the action decoder, and the policy of --decode-first, have a squared error that ignores overshooting -1 and 1"""
+
+
+@dataclass
+class Args(flags.LaptopFlags, flags.RunFlags, MethodArgs):
+    """All flags: those above, then --data-dir, --device, --track and the like, and those of --laptop."""
 
 
 # --- method: defaults ---
-# What differs from the defaults above on each suite, with --quick, with --quick on Distracting Meta-World, and in
-# stage 1 with --laptop.
+# Changes to the defaults above: on the Distracting Control Suite (DCS) and Meta-World (DMW), and with each preset.
 DCS: dict[str, Any] = {"lam_epochs": 3, "policy_lr": 3e-4, "decoder_updates": 20_000, "decoder_clip": math.inf}
 DCS |= {"weight_decay": 0.0}
 DMW = DCS | {"batch_size": 128, "lam_epochs": 5, "lam_lr": 3e-4, "policy_epochs": 5, "policy_lr": 2e-4}
@@ -220,28 +173,12 @@ def schedule(args: Args, stage: str, step: int, updates: int) -> float:
 # --- end method ---
 
 
-LAPTOP = {"encoder": "patch", "decode_first": True, "history": 8, "crop": True, "cpu_bfloat16": True}
-LAPTOP |= {"batch_size": 64, "lam_updates": 3000, "lam_lr": 2e-3, "decoder_updates": 8000, "num_labels": (20_000,)}
-LAPTOP |= {"policy_scale": 2, "policy_batch_size": 128, "policy_updates": 48_000, "policy_lr": 3e-3}
-LAPTOP |= {"weight_decay": 0.05, "log_every": 500, "checkpoint_minutes": 1}
-LAPTOP |= {"probe_size": 640, "eval_episodes": 20, "eval_envs": 10}
-# Under distractors a policy memorizes the backgrounds, unless it sees only the agent and the floor.
-LAPTOP_DCS: dict[str, Any] = {"crop": True, "policy_mask": True, "pretrain_encoder": True, "censored_loss": True}
-LAPTOP_DCS |= {"clip_steps": 1, "policy_shift": 1, "policy_batch_size": 96, "policy_updates": 9000}
-# Meta-World's actions are velocities, so one frame suffices, and a batch can hold as many episodes as frames.
-LAPTOP_DMW: dict[str, Any] = {"history": 1, "clip_steps": 1, "policy_shift": 3, "policy_batch_size": 32}
-LAPTOP_DMW |= {"policy_scale": 1, "policy_updates": 6000, "num_labels": (2000,)}
-LAPTOP_DMW |= {"eval_episodes": 50, "eval_steps": 200, "eval_envs": 2}
-
-
 def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     """The defaults for a task and a preset; the other arguments on the command line override them."""
     dmw = is_meta_world(env)
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
-        changes |= LAPTOP | LAPTOP_LAM | {"crop": False}  # outside the Control Suite it would cut off objects
-    if laptop and env in TASKS:
-        changes |= (LAPTOP_DMW if dmw else LAPTOP_DCS) | LAPTOP_SUITES.get(TASKS[env].suite, {})
+        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES)
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 
@@ -260,7 +197,7 @@ class ResidualBlock(nn.Module):
 
 
 class Impala(nn.Sequential):
-    """IMPALA's convolutional trunk (arXiv 1802.01561): (B, in_channels, H, W) to (B, 32 m, H/8, W/8)."""
+    """IMPALA's convolutional trunk (arXiv 1802.01561): (B, in_channels, H, W) to (B, 32 scale, H/8, W/8)."""
 
     def __init__(self, in_channels: int, scale: int) -> None:
         layers: list[nn.Module] = []
@@ -269,23 +206,6 @@ class Impala(nn.Sequential):
             layers += [ResidualBlock(channels), ResidualBlock(channels)]
             in_channels = channels
         super().__init__(*layers)
-
-
-class Patches(nn.Module):
-    """A cheap trunk with the shapes of IMPALA's: patches of 4 x 4 pixels, then one strided convolution."""
-
-    def __init__(self, in_channels: int, scale: int) -> None:
-        super().__init__()
-        self.embedding = nn.Conv2d(in_channels, 16 * scale, 4, stride=4, bias=False)
-        second = nn.Conv2d(16 * scale, 32 * scale, 3, stride=2, padding=1, bias=False)
-        self.layers = nn.Sequential(
-            nn.BatchNorm2d(16 * scale), nn.ReLU(), second, nn.BatchNorm2d(32 * scale), nn.ReLU()
-        )
-
-    def forward(self, x: Tensor) -> Tensor:
-        # A channels-last weight would have a stack of frames transposed, which takes longer than the convolution.
-        x = F.conv2d(x, self.embedding.weight.contiguous(), stride=4)
-        return self.layers(x.contiguous(memory_format=torch.channels_last))
 
 
 TRUNKS = {"impala": Impala, "patch": Patches}
@@ -307,44 +227,6 @@ class ActionDecoder(nn.Sequential):
         super().__init__(*layers, nn.Linear(hidden_dim, action_dim))
 
 
-class HistoryPolicy(nn.Module):
-    """The policy of --decode-first: it encodes each frame on its own, and an MLP reads the last --history codes.
-
-    box: top, left, height and width of the part of a frame that it sees.
-    """
-
-    def __init__(self, args: Args, box: list[int], action_dim: int, code_dim: int = 64, hidden_dim: int = 256) -> None:
-        super().__init__()
-        self.box, self.history = box, args.history
-        self.foreground = Foreground() if args.policy_mask else None
-        trunk = TRUNKS[args.encoder](4 if self.foreground else 3, args.policy_scale)
-        width, layers = 32 * args.policy_scale * (box[2] // 8) * (box[3] // 8), []
-        if args.pretrain_encoder:
-            width, layers = 128, [nn.Linear(width, 128), nn.BatchNorm1d(128), nn.GELU()]
-        self.encoder = nn.Sequential(trunk, nn.Flatten(), *layers, nn.Linear(width, code_dim), nn.BatchNorm1d(code_dim))
-        first = nn.Linear(args.history * code_dim, hidden_dim)
-        self.mlp = nn.Sequential(first, nn.LayerNorm(hidden_dim), nn.GELU(), ActionDecoder(hidden_dim, action_dim))
-
-    def encode(self, frames: Tensor) -> Tensor:
-        """Clips, uint8 (B, F, H, W, 3), to codes (B, F, code_dim)."""
-        top, left, height, width = self.box
-        cropped = frames[:, :, top : top + height, left : left + width]
-        seen = self.foreground(frames, self.box) if self.foreground else normalise(cropped)
-        return self.encoder(seen.flatten(0, 1)).unflatten(0, frames.shape[:2])
-
-    def head(self, codes: Tensor) -> Tensor:
-        """Codes (B, F, code_dim) to the actions (B, F - history + 1, A) at all frames that have a history."""
-        codes = codes.unfold(1, self.history, 1)
-        changes = 3 * codes.diff()  # small beside the codes, but they tell the velocities
-        return self.mlp(torch.cat([codes[..., -1:], changes], dim=-1).flatten(2))
-
-    def forward(self, frames: Tensor) -> Tensor:
-        return self.head(self.encode(frames))
-
-    def act(self, frames: Tensor) -> Tensor:
-        return self(frames)[:, -1]
-
-
 def orthogonal_init(module: nn.Module) -> None:
     """Orthogonal weights and zero biases; for `nn.Module.apply`."""
     if isinstance(module, (nn.Linear, nn.Conv2d, nn.ConvTranspose2d)):
@@ -353,8 +235,8 @@ def orthogonal_init(module: nn.Module) -> None:
             nn.init.zeros_(module.bias)
 
 
-# A window of frames is t-2, t-1, t, then t+1; and where k > 1 is trained, t+k-2, t+k-1, t+k. Without these LATER is
-# t-1, t, t+1.
+# A window holds the frames t-2, t-1, t (the paper's o_t), then t+1, then t+k-2, t+k-1, t+k (its o_{t+k}).
+# If k is always 1, it ends at t+1, so that LATER is t-1, t, t+1.
 CURRENT, NEXT, LATER = slice(0, 3), 3, slice(-3, None)
 
 
@@ -407,24 +289,6 @@ class Head(nn.Module):
         return self.last(x)
 
 
-class CodeHead(nn.Sequential):
-    """The observation head of --frame-codes: z (B, d_z) and the current codes to the next frame's code."""
-
-    def forward(self, z: Tensor, codes: Tensor) -> Tensor:
-        return super().forward(torch.cat([z, codes], dim=1))
-
-
-def code_networks(args: Args, size: int, code_dim: int = 32) -> tuple[nn.Module, nn.Module, nn.Module]:
-    """Encoder, action head and observation head of --frame-codes. The first two are MaskLAM's IDM."""
-    encoder = [*Encoder(3, args.idm_scale, size, 128, args.encoder), nn.BatchNorm1d(128), nn.GELU()]
-    encoder += [nn.Linear(128, code_dim), nn.BatchNorm1d(code_dim, affine=False)]
-    action = [nn.Linear(6 * code_dim, args.head_dim), nn.BatchNorm1d(args.head_dim), nn.GELU()]
-    action += [nn.Linear(args.head_dim, args.latent_dim), nn.LayerNorm(args.latent_dim, elementwise_affine=False)]
-    hidden = nn.Linear(args.latent_dim + 3 * code_dim, args.head_dim)
-    observation = CodeHead(hidden, nn.GELU(), nn.Linear(args.head_dim, code_dim))
-    return nn.Sequential(*encoder), nn.Sequential(*action, nn.GELU()), observation
-
-
 class LatentActionModel(nn.Module):
     """The encoder of stacks, or with --frame-codes of frames; its moving average; and three heads."""
 
@@ -433,7 +297,7 @@ class LatentActionModel(nn.Module):
         self.frame_codes = args.frame_codes
         size = min(size, args.lam_size or size)
         if args.frame_codes:
-            self.encoder, self.action_head, self.observation_head = code_networks(args, size)
+            self.encoder, self.action_head, self.observation_head = code_networks(args, size, trunks=TRUNKS)
             self.target = copy.deepcopy(self.encoder).requires_grad_(False)
         else:
             if args.encoder == "patch":
@@ -544,22 +408,24 @@ def labelled_batches(
         yield labelled | {"frames": torch.cat([batch["frames"], labelled["frames"]])}
 
 
+def augmented_embeddings(model: LatentActionModel, window: Tensor, targets: int, args: Args) -> tuple[Tensor, ...]:
+    """z and the current embedding of all windows, and the moving average's next embedding of the first `targets`."""
+    if args.frame_codes:  # differences of codes need all frames of a window augmented alike
+        window = augment(window.flatten(1, 2)).unflatten(1, (-1, 3)) if args.augment else window
+        return *model.embed_window(window), model.embed_next(window[:targets])
+    stacks = torch.cat([window[:, CURRENT], window[:, LATER], window[:targets, FOLLOWING]]).flatten(1, 2)
+    current, later, following = (augment(stacks) if args.augment else stacks).split([len(window), len(window), targets])
+    return *model.embed(current, later), model.target(following)
+
+
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Mean squared error of the next stack's embedding, and a little of the actions', which the last windows have."""
     with torch.no_grad():  # the average moves after each update: here, after the one before
         for average, weight in zip(model.target.parameters(), model.encoder.parameters()):
             average.lerp_(weight, args.target_rate)
     window = model_inputs(batch, args)
-    count, without = len(window), len(window) - len(batch["action"])
-    if args.frame_codes:  # differences of codes need all frames of a window augmented alike
-        window = augment(window.flatten(1, 2)).unflatten(1, (-1, 3)) if args.augment else window
-        z, now = model.embed_window(window)
-        target = model.embed_next(window[:without])
-    else:
-        stacks = torch.cat([window[:, CURRENT], window[:, LATER], window[:without, FOLLOWING]]).flatten(1, 2)
-        current, later, following = (augment(stacks) if args.augment else stacks).split([count, count, without])
-        z, now = model.embed(current, later)
-        target = model.target(following)
+    without = len(window) - len(batch["action"])  # windows without a label
+    z, now, target = augmented_embeddings(model, window, without, args)
     predicted = model.observation_head(z[:without], now[:without].detach())  # the encoder learns through z alone
     embedding_loss = F.mse_loss(predicted.float(), target.float())
     action_loss = F.mse_loss(model.true_action(z[without:]).float(), batch["action"].float())
@@ -610,8 +476,8 @@ def train(
 
     Args:
         stage: the word before a hyphen names its arguments: decoder-5000 has --decoder-updates, -lr and -clip.
-        loss_fn: a batch to what is logged, by name; `loss` is minimised.
-        batches: to batches from number `start` on.
+        loss_fn: maps a batch to the values to log, by name; `loss` is minimized.
+        batches: batches(start=n) yields the batches from update n on.
         probe: further numbers to log, which are measured ten times.
     """
     word = stage.partition("-")[0]
@@ -626,7 +492,7 @@ def train(
         if start < updates:
             optimizer.load_state_dict(saved["optimizer"])
     if args.compile:
-        loss_fn = torch.compile(loss_fn, dynamic=False)
+        loss_fn = run.compile(loss_fn)
 
     model.train()
     sums: dict[str, Tensor] = {}
@@ -725,55 +591,14 @@ def decode_policy(
     run.evaluate(count, partial(evaluation.rollout, act, test_set, args, device))
 
 
-def decode_videos(run: Run, args: Args, count: int, latents: cloning.Latents, held_out: cloning.Latents) -> np.ndarray:
-    """Stage 2 of --decode-first: actions for all train frames, by a decoder that learns from `count` labels."""
-    train_set = latents.dataset
-    t = train_set.labelled(count, args.seed)
-    z, actions = latents.around(t), torch.from_numpy(train_set.rows["action"][t])
-    torch.manual_seed(args.seed)
-    decoder = nn.Sequential(nn.BatchNorm1d(z.shape[1]), ActionDecoder(z.shape[1], actions.shape[1]))
-    train_decoder(run, args, decoder.apply(orthogonal_init).to(latents.device), z, actions)
-    run.once(f"decoder-{count}", lambda: held_out.error(decoder, train_set))
-    return cloning.targets(train_set, t, latents.decode(decoder, train_set.transitions))
-
-
-def clone_actions(run: Run, args: Args, count: int, actions: np.ndarray, train_set: Dataset, test_set: Dataset) -> None:
-    """Stage 3 of --decode-first: behavior cloning of `actions`, a row for each frame and NaN if none; then rollouts."""
-    device = get_device(args.device)
-    run.once("region", lambda: cloning.region(train_set, args.crop))
-    torch.manual_seed(args.seed)
-    policy = HistoryPolicy(args, run.result["region"]["box"], actions.shape[1])
-    policy.apply(orthogonal_init).to(device, memory_format=torch.channels_last)
-    if policy.foreground:
-        train_set = policy.foreground.fit(train_set, run.dir / "segmenter.pt", args.policy_updates)
-
-    def loss(network: Callable[[Tensor], Tensor], field: str, batch: Batch) -> dict[str, Tensor]:
-        predicted, is_known = network(batch[field]).float(), ~batch["action"].isnan()
-        action = batch["action"].nan_to_num()
-        if args.censored_loss:
-            errors = (cloning.censor(predicted, action) - action).square()
-        else:
-            errors = F.smooth_l1_loss(predicted, action, reduction="none", beta=0.2)
-        return {"loss": (errors * is_known).sum() / is_known.sum()}
-
-    args = replace(args, batch_size=args.policy_batch_size or args.batch_size)
-    if args.pretrain_encoder:
-        single, nearby = replace(args, history=1), cloning.nearby_actions(train_set, actions)
-        pretrained = HistoryPolicy(single, policy.box, nearby.shape[1]).apply(orthogonal_init).to(device)
-        pretrained.foreground, pretrained.encoder = policy.foreground, policy.encoder
-        batches: Batches = partial(cloning.clips, train_set, nearby, single, device)
-        train(run, args, f"policy-encoder-{count}", pretrained, partial(loss, pretrained, "frames"), batches)
-        batches = cloning.frozen_codes(policy.eval().encode, train_set, actions, args, device)
-        train(run, args, f"policy-{count}", policy, partial(loss, policy.head, "codes"), batches)
-    else:
-        batches = partial(cloning.clips, train_set, actions, args, device)
-        train(run, args, f"policy-{count}", policy, partial(loss, policy, "frames"), batches)
-    run.evaluate(count, partial(evaluation.rollout, policy.act, test_set, args, device))
+def laptop_stages() -> DecodeFirst:
+    """Not the paper's: what --laptop has in place of stages 2 and 3, made of this file's parts."""
+    return DecodeFirst(HistoryPolicy, TRUNKS, ActionDecoder, orthogonal_init, train, train_decoder)
 
 
 def main(args: Args) -> None:
     device = get_device(args.device)
-    cloning.check(args, args.decode_first, "--decode-first")
+    cloning.check(args, args.decode_first, "--decode-first")  # the flags of --laptop's policy
     make_missing_data(args, __file__)
     train_set = cloning.open_train_split(args, FIELDS)
     test_set = open_split(args, "test", FIELDS)
@@ -784,7 +609,7 @@ def main(args: Args) -> None:
     size, action_dim = train_set.image_size, train_set.meta["action_dim"]
     batches = partial(shuffled, train_set, batch_size=args.batch_size, seed=args.seed, device=device)
 
-    # All networks begin here: later, their random numbers would depend on what a resumed run has left to do.
+    # All networks are built here, so that their initial weights do not depend on where a run resumes.
     torch.manual_seed(args.seed)
     policy = Encoder(3 * 3, args.policy_scale, size, args.latent_dim, args.encoder)
     decoder = ActionDecoder(args.latent_dim, action_dim or 1)  # without actions it is never trained
@@ -792,6 +617,7 @@ def main(args: Args) -> None:
     if not action_dim:
         raise UserError(f"{train_set.folder} has no actions, which LAOM-Labels learns from")
     model = LatentActionModel(args, size, action_dim)
+    describe_networks(__file__, args, model, policy, decoder)
     labelled_set = copy.copy(train_set)
     labelled_set.transitions = train_set.labelled(args.lam_labels, args.seed)
     lam_batches = partial(labelled_batches, train_set, labelled_set, args, device)
@@ -801,20 +627,17 @@ def main(args: Args) -> None:
 
     train_lam(run, args, model, lam_batches, train_set, test_set)
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
-    budgets = run.budgets_left(args) if action_dim else []
-    if args.decode_first and budgets:
-        infer, k = partial(encode, model, args=args), getattr(model, "decoder_offset", 1)
-        latents, held_out = (cloning.Latents(infer, split, FIELDS, device, k) for split in (train_set, test_set))
-        for count in budgets:
-            actions = decode_videos(run, args, count, latents, held_out)
-            clone_actions(run, args, count, actions, train_set, test_set)
-    elif not args.decode_first and args.stages == "all":
+    if args.decode_first:
+        laptop_stages().run(run, args, model, encode, FIELDS, train_set, test_set)
+    elif args.stages == "all":
         clone_latents(run, args, model, policy, batches)
-        for count in budgets:
+        for count in run.budgets_left(args):
             decode_policy(run, args, count, policy, copy.deepcopy(decoder), train_set, test_set)
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
     run.close()
 
 
 if __name__ == "__main__":
-    main(tyro.cli(Args, default=defaults(*env_and_presets(sys.argv[1:], Args.env)), description=__doc__))
+    default = defaults(*env_and_presets(sys.argv[1:], Args.env))
+    help_in_groups(default, __doc__)
+    main(tyro.cli(Args, default=default, description=__doc__))

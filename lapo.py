@@ -5,8 +5,8 @@
     python lapo.py --env push --quick
     python lapo.py --env cheetah-run
 
-Presets: --laptop is our recipe for two cores, and --quick tries the paper's code path in minutes. Both make a task's
-missing data. Without one, the sizes are the paper's, for a GPU.
+The defaults are the paper's, for a GPU. --quick tries the same code in minutes. --laptop is our recipe for two cores,
+in laptop_recipe/; it also runs if there is neither a GPU nor a dataset. A task's missing data is made first.
 
 An inverse model (IDM) infers z_t from o_t and o_{t+1}; a forward model (FDM) predicts o_{t+1} from o_t and z_t.
 Every pixel counts in the loss, so under distractors z_t also encodes what the agent did not do. No quantiser.
@@ -22,38 +22,38 @@ import math
 import sys
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
-from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Any, Literal
 
-import numpy as np
 import torch
 import torch.nn.functional as F
 import tyro
 from torch import Tensor, nn
 from tqdm import tqdm
 
-from common import cloning, evaluation, pictures
+from common import evaluation, pictures
 from common.cli import env_and_presets
 from common.data import Batch, Batches, Dataset, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
 from common.missing_data import make_missing_data
 from common.run import Run, read_metrics, seed_update
-from common.tasks import TASKS, is_meta_world
-from segmentation.foreground import Foreground
+from common.tasks import is_meta_world
+from laptop_recipe import cloning, flags
+from laptop_recipe.blocks import Patches
+from laptop_recipe.edits import describe_networks
+from laptop_recipe.help_page import help_in_groups
+from laptop_recipe.policy import DecodeFirst, HistoryPolicy
 
 # isort: split
 # --- method: imports ---
-from dataclasses import field
-
-from common.cli import UserError
+from laptop_recipe.networks import FrameCodes, PatchDecoder, WarpModel, with_target
 
 # --- end method ---
 
 
 @dataclass
-class Args:
+class MethodArgs:
     env: str = "cheetah-run"
     """task to train on, see common/tasks.py; or the name of a data set that import_data.py made"""
     seed: int = 1
@@ -65,7 +65,7 @@ class Args:
     mask_source: str = "gt"
     """gt: the simulator's masks; gt+object: and of what can be moved (Meta-World); sam or others: of make_masks.py"""
     stages: Literal["lam", "all"] = "all"
-    """lam: end after the latent action model and its NMSE; the same command with all goes on from there"""
+    """lam: end after stage 1 and its NMSE; the same command with all resumes from there"""
     num_labels: tuple[int, ...] = (128_000,)
     """labelled transitions, drawn by whole episodes; several budgets train and evaluate a decoder each"""
     latent_dim: int = 128
@@ -104,21 +104,18 @@ class Args:
     fdm_scale: int = 6
     """channel multiplier of the FDM's encoder and decoder"""
     warp: bool = field(default=False, kw_only=True)
-    """the FDM predicts a flow from z and warps the current frame, instead of painting the next one"""
+    """ours: the FDM predicts a flow from z and warps the current frame, instead of painting the next one"""
     frame_codes: bool = field(default=False, kw_only=True)
-    """the IDM encodes each frame on its own, and an MLP reads the codes and their differences"""
+    """ours: the IDM encodes each frame on its own, and an MLP reads the codes and their differences"""
     predict_later: bool = field(default=False, kw_only=True)
-    """the FDM predicts o_{t+k}, which the IDM saw, instead of o_{t+1}; action decoders read z at k = --max-offset"""
+    """ours: the FDM predicts o_{t+k} instead of o_{t+1}; action decoders read z at k = --max-offset"""
     lam_size: int | None = field(default=None, kw_only=True)
-    """the IDM and FDM see larger frames averaged down to so many pixels, a multiple of 8"""
+    """ours: the IDM and FDM see larger frames averaged down to so many pixels, a multiple of 8"""
     max_offset: int = field(default=1, kw_only=True)
     """largest k of the frame o_{t+k} that the IDM sees during training"""
 
     def __post_init__(self) -> None:
-        if self.lam_size is not None and (self.lam_size < 8 or self.lam_size % 8):
-            raise UserError(f"--lam-size {self.lam_size}: must be a positive multiple of 8")
-        if self.frame_codes and self.batch_size < 2:
-            raise UserError(f"--batch-size {self.batch_size}: the batch norm of --frame-codes needs at least 2")
+        flags.check_networks(self.lam_size, self.frame_codes, self.batch_size)
 
     # --- end method ---
     probe_size: int = 10_000
@@ -127,73 +124,23 @@ class Args:
     """episodes of the decoded policy on held-out backgrounds"""
     eval_steps: int | None = None
     """steps per episode; None: the task's"""
-    eval_envs: int = 20
-    """environments that run side by side, a process each"""
-    data_dir: Path = Path("data")
-    """folder of the data sets"""
-    runs_dir: Path = Path("runs")
-    """folder of the runs"""
-    clips_dir: Path | None = None
-    """folder of the clips that made the data set, if they are elsewhere now"""
-    variant: str = ""
-    """name of the run's folder; empty: made from the arguments that differ from the defaults"""
-    device: str = "auto"
-    """cuda, cuda:N or cpu; auto takes the GPU if there is one"""
-    compile: bool = torch.cuda.is_available()
-    """torch.compile the loss"""
-    log_every: int = 100
-    """updates between two lines of metrics"""
-    checkpoint_minutes: float = 5
-    """time between two checkpoints; a rerun goes on from the last one"""
-    track: bool = False
-    """send metrics, results and figures to Weights & Biases too"""
-    wandb_project_name: Annotated[str | None, tyro.conf.arg(aliases=["--wandb-project"])] = None
-    """W&B project; None: WANDB_PROJECT, or latent-actions"""
-    wandb_entity: str | None = None
-    """W&B team or user; None: WANDB_ENTITY, or your default"""
-    capture_video: bool = False
-    """save the first evaluation episodes as policy-<labels>.mp4, also of a finished run"""
-    laptop: bool = False
-    """not the paper's setup: the flags below and a schedule that give a working policy on two cores"""
-    encoder: Literal["impala", "patch"] = "impala"
-    """convolutions of the encoders and the FDM. impala: the paper's; patch: two strided layers, far cheaper"""
-    decode_first: bool = False
-    """decode the latent actions of all videos from the labels, and then clone these actions"""
-    history: int = 3
-    """with --decode-first: frames that the policy sees"""
-    crop: bool = False
-    """with --decode-first: the policy sees only the part of the frame in which the agent's masks lie"""
-    policy_batch_size: int | None = None
-    """with --decode-first: transitions in one update of the policy; None: --batch-size"""
-    cpu_bfloat16: bool = False
-    """train in bfloat16 on a processor that has it natively (AVX-512 BF16)"""
-    clip_steps: int = 16
-    """with --decode-first: consecutive transitions that the policy trains on together, sharing their frames' codes"""
-    policy_shift: int = 0
-    """with --decode-first: largest random shift of the policy's frames in training, in pixels"""
-    policy_mask: bool = False
-    """with --decode-first: the policy holds a segmenter, and sees only the agent and the scenery of all episodes"""
-    pretrain_encoder: bool = False
-    """with --decode-first: first train the policy's encoder on single frames, then its MLP on the frozen codes"""
-    censored_loss: bool = False
-    """the action decoder, and the policy of --decode-first, have a squared error that ignores overshooting -1 and 1"""
+
+
+@dataclass
+class Args(flags.LaptopFlags, flags.RunFlags, MethodArgs):
+    """All flags: those above, then --data-dir, --device, --track and the like, and those of --laptop."""
 
 
 # --- method: defaults ---
-# What differs from the defaults above on each suite, with --quick, with --quick on Distracting Meta-World, and in
-# stage 1 with --laptop.
+# Changes to the defaults above: on the Distracting Control Suite (DCS) and Meta-World (DMW), and with each preset.
 DCS: dict[str, Any] = {}
 DMW = {"batch_size": 128, "lam_epochs": 4, "lam_lr": 3e-4, "policy_epochs": 4, "policy_lr": 2e-4}
 QUICK = {"idm_scale": 1, "fdm_scale": 1, "policy_scale": 1, "batch_size": 32, "lam_updates": 640, "lam_lr": 1e-3}
 QUICK |= {"policy_updates": 300, "policy_lr": 1e-3, "decoder_updates": 2000, "num_labels": (5000,), "probe_size": 1000}
 QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
-LAPTOP_LAM = {"warp": True, "frame_codes": True, "predict_later": True, "max_offset": 4, "lam_size": 64}
-LAPTOP_LAM |= {"idm_scale": 1, "fdm_scale": 1, "batch_size": 32, "lam_lr": 3e-3}
-LAPTOP_SUITES = {  # a linear probe reads more from a wide z, but needs more labels than most recordings have
-    "dcs": {"latent_dim": 1024, "probe_size": 2400, "lam_updates": 1800, "batch_size": 64},
-    "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_updates": 2000},
-}
+LAPTOP_LAM = flags.WARP_LAM
+LAPTOP_SUITES = flags.WARP_SUITES
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
@@ -204,28 +151,12 @@ def schedule(args: Args, stage: str, step: int, updates: int) -> float:
 # --- end method ---
 
 
-LAPTOP = {"encoder": "patch", "decode_first": True, "history": 8, "crop": True, "cpu_bfloat16": True}
-LAPTOP |= {"batch_size": 64, "lam_updates": 3000, "lam_lr": 2e-3, "decoder_updates": 8000, "num_labels": (20_000,)}
-LAPTOP |= {"policy_scale": 2, "policy_batch_size": 128, "policy_updates": 48_000, "policy_lr": 3e-3}
-LAPTOP |= {"weight_decay": 0.05, "log_every": 500, "checkpoint_minutes": 1}
-LAPTOP |= {"probe_size": 640, "eval_episodes": 20, "eval_envs": 10}
-# Under distractors a policy memorizes the backgrounds, unless it sees only the agent and the floor.
-LAPTOP_DCS: dict[str, Any] = {"crop": True, "policy_mask": True, "pretrain_encoder": True, "censored_loss": True}
-LAPTOP_DCS |= {"clip_steps": 1, "policy_shift": 1, "policy_batch_size": 96, "policy_updates": 9000}
-# Meta-World's actions are velocities, so one frame suffices, and a batch can hold as many episodes as frames.
-LAPTOP_DMW: dict[str, Any] = {"history": 1, "clip_steps": 1, "policy_shift": 3, "policy_batch_size": 32}
-LAPTOP_DMW |= {"policy_scale": 1, "policy_updates": 6000, "num_labels": (2000,)}
-LAPTOP_DMW |= {"eval_episodes": 50, "eval_steps": 200, "eval_envs": 2}
-
-
 def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     """The defaults for a task and a preset; the other arguments on the command line override them."""
     dmw = is_meta_world(env)
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
-        changes |= LAPTOP | LAPTOP_LAM | {"crop": False}  # outside the Control Suite it would cut off objects
-    if laptop and env in TASKS:
-        changes |= (LAPTOP_DMW if dmw else LAPTOP_DCS) | LAPTOP_SUITES.get(TASKS[env].suite, {})
+        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES)
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 
@@ -244,7 +175,7 @@ class ResidualBlock(nn.Module):
 
 
 class Impala(nn.Sequential):
-    """IMPALA's convolutional trunk (arXiv 1802.01561): (B, in_channels, H, W) to (B, 32 m, H/8, W/8)."""
+    """IMPALA's convolutional trunk (arXiv 1802.01561): (B, in_channels, H, W) to (B, 32 scale, H/8, W/8)."""
 
     def __init__(self, in_channels: int, scale: int) -> None:
         layers: list[nn.Module] = []
@@ -253,23 +184,6 @@ class Impala(nn.Sequential):
             layers += [ResidualBlock(channels), ResidualBlock(channels)]
             in_channels = channels
         super().__init__(*layers)
-
-
-class Patches(nn.Module):
-    """A cheap trunk with the shapes of IMPALA's: patches of 4 x 4 pixels, then one strided convolution."""
-
-    def __init__(self, in_channels: int, scale: int) -> None:
-        super().__init__()
-        self.embedding = nn.Conv2d(in_channels, 16 * scale, 4, stride=4, bias=False)
-        second = nn.Conv2d(16 * scale, 32 * scale, 3, stride=2, padding=1, bias=False)
-        self.layers = nn.Sequential(
-            nn.BatchNorm2d(16 * scale), nn.ReLU(), second, nn.BatchNorm2d(32 * scale), nn.ReLU()
-        )
-
-    def forward(self, x: Tensor) -> Tensor:
-        # A channels-last weight would have a stack of frames transposed, which takes longer than the convolution.
-        x = F.conv2d(x, self.embedding.weight.contiguous(), stride=4)
-        return self.layers(x.contiguous(memory_format=torch.channels_last))
 
 
 TRUNKS = {"impala": Impala, "patch": Patches}
@@ -291,44 +205,6 @@ class ActionDecoder(nn.Sequential):
         super().__init__(*layers, nn.Linear(hidden_dim, action_dim))
 
 
-class HistoryPolicy(nn.Module):
-    """The policy of --decode-first: it encodes each frame on its own, and an MLP reads the last --history codes.
-
-    box: top, left, height and width of the part of a frame that it sees.
-    """
-
-    def __init__(self, args: Args, box: list[int], action_dim: int, code_dim: int = 64, hidden_dim: int = 256) -> None:
-        super().__init__()
-        self.box, self.history = box, args.history
-        self.foreground = Foreground() if args.policy_mask else None
-        trunk = TRUNKS[args.encoder](4 if self.foreground else 3, args.policy_scale)
-        width, layers = 32 * args.policy_scale * (box[2] // 8) * (box[3] // 8), []
-        if args.pretrain_encoder:
-            width, layers = 128, [nn.Linear(width, 128), nn.BatchNorm1d(128), nn.GELU()]
-        self.encoder = nn.Sequential(trunk, nn.Flatten(), *layers, nn.Linear(width, code_dim), nn.BatchNorm1d(code_dim))
-        first = nn.Linear(args.history * code_dim, hidden_dim)
-        self.mlp = nn.Sequential(first, nn.LayerNorm(hidden_dim), nn.GELU(), ActionDecoder(hidden_dim, action_dim))
-
-    def encode(self, frames: Tensor) -> Tensor:
-        """Clips, uint8 (B, F, H, W, 3), to codes (B, F, code_dim)."""
-        top, left, height, width = self.box
-        cropped = frames[:, :, top : top + height, left : left + width]
-        seen = self.foreground(frames, self.box) if self.foreground else normalise(cropped)
-        return self.encoder(seen.flatten(0, 1)).unflatten(0, frames.shape[:2])
-
-    def head(self, codes: Tensor) -> Tensor:
-        """Codes (B, F, code_dim) to the actions (B, F - history + 1, A) at all frames that have a history."""
-        codes = codes.unfold(1, self.history, 1)
-        changes = 3 * codes.diff()  # small beside the codes, but they tell the velocities
-        return self.mlp(torch.cat([codes[..., -1:], changes], dim=-1).flatten(2))
-
-    def forward(self, frames: Tensor) -> Tensor:
-        return self.head(self.encode(frames))
-
-    def act(self, frames: Tensor) -> Tensor:
-        return self(frames)[:, -1]
-
-
 def orthogonal_init(module: nn.Module) -> None:
     """Orthogonal weights and zero biases; for `nn.Module.apply`."""
     if isinstance(module, (nn.Linear, nn.Conv2d, nn.ConvTranspose2d)):
@@ -337,76 +213,45 @@ def orthogonal_init(module: nn.Module) -> None:
             nn.init.zeros_(module.bias)
 
 
-# A window of frames is t-2, t-1, t, then t+1; and where k > 1 is trained, t+k-2, t+k-1, t+k. Without these LATER is
-# t-1, t, t+1.
+# A window holds the frames t-2, t-1, t (the paper's o_t), then t+1, then t+k-2, t+k-1, t+k (its o_{t+k}).
+# If k is always 1, it ends at t+1, so that LATER is t-1, t, t+1.
 CURRENT, NEXT, LATER = slice(0, 3), 3, slice(-3, None)
 
 
 # --- method: networks ---
+class InverseModel(Encoder):
+    """The IDM: o_t and o_{t+k} of windows (B, F, channels, H, W), or both as one stack of channels, to z (B, d_z)."""
+
+    def __init__(self, channels: int, args: Args, size: int) -> None:
+        super().__init__(2 * 3 * channels, args.idm_scale, size, args.latent_dim, args.encoder)
+
+    def forward(self, x: Tensor) -> Tensor:
+        return super().forward(torch.cat([x[:, CURRENT], x[:, LATER]], dim=1).flatten(1, 2) if x.ndim == 5 else x)
+
+
+class FrameDecoder(nn.Sequential):
+    """IMPALA's trunk in reverse: (B, 64 scale, H/8, W/8) to (B, out_channels, H, W)."""
+
+    def __init__(self, scale: int, out_channels: int) -> None:
+        layers: list[nn.Module] = []
+        for wide, narrow in ((64 * scale, 32 * scale), (32 * scale, 32 * scale), (32 * scale, 16 * scale)):
+            layers += [nn.ConvTranspose2d(wide, narrow, 2, stride=2), ResidualBlock(narrow), ResidualBlock(narrow)]
+        super().__init__(*layers, nn.GELU(), nn.Conv2d(16 * scale, out_channels, 1))
+
+
 class ForwardModel(nn.Module):
-    """Current frames (B, in_channels, H, W) and z (B, d_z) to the next frame (B, 3, H, W) in [-1/2, 1/2]."""
+    """The FDM: o_t (B, 3, in_channels / 3, H, W) and z (B, d_z) to the next frame (B, 3, H, W) in [-1/2, 1/2]."""
 
     def __init__(self, in_channels: int, scale: int, size: int, latent_dim: int, trunk: str = "impala") -> None:
         super().__init__()
         self.trunk = TRUNKS[trunk](in_channels, scale)
         self.shape = (32 * scale, size // 8, size // 8)
         self.action = nn.Linear(latent_dim, math.prod(self.shape))
-        width = 64 * scale
-        if trunk == "patch":
-            layers = [nn.Conv2d(width, width, 3, padding=1, bias=False), nn.BatchNorm2d(width), nn.ReLU()]
-            layers += [nn.ConvTranspose2d(width, 48 * scale, 2, stride=2), nn.ReLU()]
-            layers += [nn.Conv2d(48 * scale, 16 * 3, 1), nn.PixelShuffle(4)]
-        else:
-            layers = []
-            for channels in (32 * scale, 32 * scale, 16 * scale):
-                layers += [nn.ConvTranspose2d(width, channels, 2, stride=2)]
-                layers += [ResidualBlock(channels), ResidualBlock(channels)]
-                width = channels
-            layers += [nn.GELU(), nn.Conv2d(width, 3, 1)]
-        self.decoder = nn.Sequential(*layers)
+        self.decoder = (PatchDecoder if trunk == "patch" else FrameDecoder)(scale, 3)
 
     def forward(self, current: Tensor, z: Tensor) -> Tensor:
-        x = torch.cat([self.trunk(current), self.action(z).unflatten(1, self.shape)], dim=1)
+        x = torch.cat([self.trunk(current.flatten(1, -3)), self.action(z).unflatten(1, self.shape)], dim=1)
         return torch.tanh(self.decoder(x).float()) / 2  # in bfloat16 it would be 1 too soon
-
-
-class WarpModel(nn.Sequential):
-    """The FDM of --warp. It can only move pixels, so z has to hold the motion."""
-
-    def __init__(self, scale: int, size: int, latent_dim: int) -> None:
-        shape = (2, size // 4, size // 4)
-        hidden, output = nn.Linear(latent_dim, 64 * scale), nn.Linear(64 * scale, math.prod(shape))
-        super().__init__(hidden, nn.GELU(), output, nn.Unflatten(1, shape))
-
-    def flow(self, z: Tensor, size: int) -> Tensor:
-        """How far right and down each pixel of the predicted frame has moved, (B, 2, size, size); a frame is 2 wide."""
-        coarse = 0.015 * super().forward(z).float()  # a warp learns only from near the identity
-        return F.interpolate(coarse, size, mode="bilinear")
-
-    def forward(self, frame: Tensor, z: Tensor) -> Tensor:
-        size = frame.shape[-1]
-        # Not F.affine_grid: autocast would round its coordinates by as much as a slow agent moves.
-        centers = (2 * torch.arange(size, device=z.device) + 1) / size - 1
-        sources = torch.stack(torch.meshgrid(centers, centers, indexing="xy")) - self.flow(z, size)
-        return F.grid_sample(frame, sources.movedim(1, -1), padding_mode="border", align_corners=False)
-
-
-class FrameCodes(nn.Sequential):
-    """The IDM of --frame-codes: windows (B, F, in_channels, H, W) to z (B, d_z)."""
-
-    def __init__(self, in_channels: int, args: Args, size: int, code_dim: int = 32, hidden_dim: int = 256) -> None:
-        trunk, *head = Encoder(in_channels, args.idm_scale, size, 128, args.encoder)
-        head += [nn.BatchNorm1d(128), nn.GELU(), nn.Linear(128, code_dim), nn.BatchNorm1d(code_dim, affine=False)]
-        mlp = [nn.Linear(6 * code_dim, hidden_dim), nn.BatchNorm1d(hidden_dim), nn.GELU()]
-        mlp += [nn.Linear(hidden_dim, args.latent_dim), nn.LayerNorm(args.latent_dim, elementwise_affine=False)]
-        super().__init__(trunk, nn.Sequential(*head), nn.Sequential(*mlp, nn.GELU()))
-
-    def forward(self, window: Tensor) -> Tensor:
-        trunk, head, mlp = self
-        frames = window.flatten(0, 1).contiguous(memory_format=torch.channels_last)
-        codes = head(trunk(frames)).unflatten(0, window.shape[:2])
-        changes = torch.cat([codes[:, CURRENT], codes[:, LATER]], dim=1).diff(dim=1)
-        return mlp(torch.cat([codes[:, 2], changes.flatten(1)], dim=1))
 
 
 class LatentActionModel(nn.Module):
@@ -417,27 +262,18 @@ class LatentActionModel(nn.Module):
         self.args = args
         self.decoder_offset = args.max_offset if args.predict_later else 1  # k of the z that action decoders read
         size = min(size, args.lam_size or size)
-        if args.frame_codes:
-            self.idm = FrameCodes(3, args, size)
-        else:
-            self.idm = Encoder(2 * 3 * 3, args.idm_scale, size, args.latent_dim, args.encoder)
+        idm = partial(FrameCodes, trunks=TRUNKS) if args.frame_codes else InverseModel
+        self.idm = idm(3, args, size)
         shape = args.fdm_scale, size, args.latent_dim
-        if args.warp:
-            self.fdm = WarpModel(*shape)
-        else:
-            self.fdm = ForwardModel(3 * 3, *shape, args.encoder)
+        self.fdm = WarpModel(*shape) if args.warp else ForwardModel(3 * 3, *shape, args.encoder)
 
     def infer(self, window: Tensor) -> Tensor:
         """The latent action (B, d_z) between the current stack and the one that ends k frames later."""
-        if not self.args.frame_codes:
-            window = torch.cat([window[:, CURRENT], window[:, LATER]], dim=1).flatten(1, 2)
         return self.idm(window)
 
     def predict(self, window: Tensor, z: Tensor) -> Tensor:
         """The next frame (B, 3, H, W) after the current stack."""
-        if self.args.warp:
-            return self.fdm(window[:, 2], z)
-        return self.fdm(window[:, CURRENT].flatten(1, 2), z)
+        return self.fdm(window[:, CURRENT], z)
 
 
 # --- end method ---
@@ -454,15 +290,14 @@ def model_inputs(batch: Batch, args: Args) -> Tensor:
 
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Mean squared error of the predicted next frame over all pixels (the paper's equation 1)."""
-    window = model_inputs(batch, args)
-    if args.predict_later:
-        window[:, NEXT] = window[:, -1]
-    prediction = model.predict(window, model.infer(window))
+    window = with_target(model_inputs(batch, args), args.predict_later)  # the paper's target is o_{t+1}
+    z = model.infer(window)
+    prediction = model.predict(window, z)
     return {"loss": F.mse_loss(prediction.float(), window[:, NEXT])}
 
 
 def world_model(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
-    """Rows of pictures (B, 3, H, W): true and predicted frames, and how far both are off the next one (black: not)."""
+    """For world_model.png: rows (B, 3, H, W) of true and predicted frames, and of their errors (black: none)."""
     window = model_inputs(batch, args)
     rows = {"o(t)": window[:, 2], "o(t+1)": window[:, NEXT], "predicted": model.predict(window, model.infer(window))}
     if args.warp:
@@ -497,8 +332,8 @@ def train(
 
     Args:
         stage: the word before a hyphen names its arguments: decoder-5000 has --decoder-updates, -lr and -clip.
-        loss_fn: a batch to what is logged, by name; `loss` is minimised.
-        batches: to batches from number `start` on.
+        loss_fn: maps a batch to the values to log, by name; `loss` is minimized.
+        batches: batches(start=n) yields the batches from update n on.
         probe: further numbers to log, which are measured ten times.
     """
     word = stage.partition("-")[0]
@@ -513,7 +348,7 @@ def train(
         if start < updates:
             optimizer.load_state_dict(saved["optimizer"])
     if args.compile:
-        loss_fn = torch.compile(loss_fn, dynamic=False)
+        loss_fn = run.compile(loss_fn)
 
     model.train()
     sums: dict[str, Tensor] = {}
@@ -612,55 +447,14 @@ def decode_policy(
     run.evaluate(count, partial(evaluation.rollout, act, test_set, args, device))
 
 
-def decode_videos(run: Run, args: Args, count: int, latents: cloning.Latents, held_out: cloning.Latents) -> np.ndarray:
-    """Stage 2 of --decode-first: actions for all train frames, by a decoder that learns from `count` labels."""
-    train_set = latents.dataset
-    t = train_set.labelled(count, args.seed)
-    z, actions = latents.around(t), torch.from_numpy(train_set.rows["action"][t])
-    torch.manual_seed(args.seed)
-    decoder = nn.Sequential(nn.BatchNorm1d(z.shape[1]), ActionDecoder(z.shape[1], actions.shape[1]))
-    train_decoder(run, args, decoder.apply(orthogonal_init).to(latents.device), z, actions)
-    run.once(f"decoder-{count}", lambda: held_out.error(decoder, train_set))
-    return cloning.targets(train_set, t, latents.decode(decoder, train_set.transitions))
-
-
-def clone_actions(run: Run, args: Args, count: int, actions: np.ndarray, train_set: Dataset, test_set: Dataset) -> None:
-    """Stage 3 of --decode-first: behavior cloning of `actions`, a row for each frame and NaN if none; then rollouts."""
-    device = get_device(args.device)
-    run.once("region", lambda: cloning.region(train_set, args.crop))
-    torch.manual_seed(args.seed)
-    policy = HistoryPolicy(args, run.result["region"]["box"], actions.shape[1])
-    policy.apply(orthogonal_init).to(device, memory_format=torch.channels_last)
-    if policy.foreground:
-        train_set = policy.foreground.fit(train_set, run.dir / "segmenter.pt", args.policy_updates)
-
-    def loss(network: Callable[[Tensor], Tensor], field: str, batch: Batch) -> dict[str, Tensor]:
-        predicted, is_known = network(batch[field]).float(), ~batch["action"].isnan()
-        action = batch["action"].nan_to_num()
-        if args.censored_loss:
-            errors = (cloning.censor(predicted, action) - action).square()
-        else:
-            errors = F.smooth_l1_loss(predicted, action, reduction="none", beta=0.2)
-        return {"loss": (errors * is_known).sum() / is_known.sum()}
-
-    args = replace(args, batch_size=args.policy_batch_size or args.batch_size)
-    if args.pretrain_encoder:
-        single, nearby = replace(args, history=1), cloning.nearby_actions(train_set, actions)
-        pretrained = HistoryPolicy(single, policy.box, nearby.shape[1]).apply(orthogonal_init).to(device)
-        pretrained.foreground, pretrained.encoder = policy.foreground, policy.encoder
-        batches: Batches = partial(cloning.clips, train_set, nearby, single, device)
-        train(run, args, f"policy-encoder-{count}", pretrained, partial(loss, pretrained, "frames"), batches)
-        batches = cloning.frozen_codes(policy.eval().encode, train_set, actions, args, device)
-        train(run, args, f"policy-{count}", policy, partial(loss, policy.head, "codes"), batches)
-    else:
-        batches = partial(cloning.clips, train_set, actions, args, device)
-        train(run, args, f"policy-{count}", policy, partial(loss, policy, "frames"), batches)
-    run.evaluate(count, partial(evaluation.rollout, policy.act, test_set, args, device))
+def laptop_stages() -> DecodeFirst:
+    """Not the paper's: what --laptop has in place of stages 2 and 3, made of this file's parts."""
+    return DecodeFirst(HistoryPolicy, TRUNKS, ActionDecoder, orthogonal_init, train, train_decoder)
 
 
 def main(args: Args) -> None:
     device = get_device(args.device)
-    cloning.check(args, args.decode_first, "--decode-first")
+    cloning.check(args, args.decode_first, "--decode-first")  # the flags of --laptop's policy
     make_missing_data(args, __file__)
     train_set = cloning.open_train_split(args, FIELDS)
     test_set = open_split(args, "test", FIELDS)
@@ -671,12 +465,13 @@ def main(args: Args) -> None:
     size, action_dim = train_set.image_size, train_set.meta["action_dim"]
     batches = partial(shuffled, train_set, batch_size=args.batch_size, seed=args.seed, device=device)
 
-    # All networks begin here: later, their random numbers would depend on what a resumed run has left to do.
+    # All networks are built here, so that their initial weights do not depend on where a run resumes.
     torch.manual_seed(args.seed)
     policy = Encoder(3 * 3, args.policy_scale, size, args.latent_dim, args.encoder)
     decoder = ActionDecoder(args.latent_dim, action_dim or 1)  # without actions it is never trained
     # --- method: stages ---
     model = LatentActionModel(args, size, action_dim)
+    describe_networks(__file__, args, model, policy, decoder)
     lam_batches = partial(batches, FIELDS, max_offset=args.max_offset)
     # --- end method ---
     for network in (policy, decoder, model):
@@ -684,20 +479,17 @@ def main(args: Args) -> None:
 
     train_lam(run, args, model, lam_batches, train_set, test_set)
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
-    budgets = run.budgets_left(args) if action_dim else []
-    if args.decode_first and budgets:
-        infer, k = partial(encode, model, args=args), getattr(model, "decoder_offset", 1)
-        latents, held_out = (cloning.Latents(infer, split, FIELDS, device, k) for split in (train_set, test_set))
-        for count in budgets:
-            actions = decode_videos(run, args, count, latents, held_out)
-            clone_actions(run, args, count, actions, train_set, test_set)
-    elif not args.decode_first and args.stages == "all":
+    if args.decode_first:
+        laptop_stages().run(run, args, model, encode, FIELDS, train_set, test_set)
+    elif args.stages == "all":
         clone_latents(run, args, model, policy, batches)
-        for count in budgets:
+        for count in run.budgets_left(args):
             decode_policy(run, args, count, policy, copy.deepcopy(decoder), train_set, test_set)
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
     run.close()
 
 
 if __name__ == "__main__":
-    main(tyro.cli(Args, default=defaults(*env_and_presets(sys.argv[1:], Args.env)), description=__doc__))
+    default = defaults(*env_and_presets(sys.argv[1:], Args.env))
+    help_in_groups(default, __doc__)
+    main(tyro.cli(Args, default=default, description=__doc__))

@@ -5,8 +5,8 @@
     python lapo_slots.py --env push --quick
     python lapo_slots.py --env cheetah-run
 
-Presets: --laptop is our recipe for two cores, and --quick tries the paper's code path in minutes. Both make a task's
-missing data. Without one, the sizes are the paper's, for a GPU.
+The defaults are the paper's, for a GPU. --quick tries the same code in minutes. --laptop is our recipe for two cores,
+in laptop_recipe/; it also runs if there is neither a GPU nor a dataset. A task's missing data is made first.
 
 First VideoSAUR (arXiv 2306.04829) is trained: slots compete for the patch features of a frozen DINOv2. The one that
 tells most about a few true actions is chosen. IDM and FDM see nothing else, at t and at t+10.
@@ -23,31 +23,35 @@ import math
 import sys
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
-from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Any, Literal
 
-import numpy as np
 import torch
 import torch.nn.functional as F
 import tyro
 from torch import Tensor, nn
 from tqdm import tqdm
 
-from common import cloning, evaluation, pictures
+from common import evaluation, pictures
 from common.cli import env_and_presets
 from common.data import Batch, Batches, Dataset, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
 from common.missing_data import make_missing_data
 from common.run import Run, read_metrics, seed_update
-from common.tasks import TASKS, is_meta_world
-from segmentation.foreground import Foreground
+from common.tasks import is_meta_world
+from laptop_recipe import cloning, flags
+from laptop_recipe.blocks import Patches
+from laptop_recipe.edits import describe_networks
+from laptop_recipe.help_page import help_in_groups
+from laptop_recipe.policy import DecodeFirst, HistoryPolicy
 
 # isort: split
 # --- method: imports ---
-from dataclasses import field
+from pathlib import Path
+from typing import Annotated
 
+import numpy as np
 import timm
 from sklearn.decomposition import PCA
 from sklearn.linear_model import LinearRegression
@@ -63,7 +67,7 @@ from common.masks import unpack_masks
 
 
 @dataclass
-class Args:
+class MethodArgs:
     env: str = "cheetah-run"
     """task to train on, see common/tasks.py; or the name of a data set that import_data.py made"""
     seed: int = 1
@@ -75,7 +79,7 @@ class Args:
     mask_source: str = "gt"
     """gt: the simulator's masks; gt+object: and of what can be moved (Meta-World); sam or others: of make_masks.py"""
     stages: Literal["lam", "all"] = "all"
-    """lam: end after the latent action model and its NMSE; the same command with all goes on from there"""
+    """lam: end after stage 1 and its NMSE; the same command with all resumes from there"""
     num_labels: tuple[int, ...] = (128_000,)
     """labelled transitions, drawn by whole episodes; several budgets train and evaluate a decoder each"""
     latent_dim: int = 128
@@ -170,61 +174,15 @@ class Args:
     """episodes of the decoded policy on held-out backgrounds"""
     eval_steps: int | None = None
     """steps per episode; None: the task's"""
-    eval_envs: int = 20
-    """environments that run side by side, a process each"""
-    data_dir: Path = Path("data")
-    """folder of the data sets"""
-    runs_dir: Path = Path("runs")
-    """folder of the runs"""
-    clips_dir: Path | None = None
-    """folder of the clips that made the data set, if they are elsewhere now"""
-    variant: str = ""
-    """name of the run's folder; empty: made from the arguments that differ from the defaults"""
-    device: str = "auto"
-    """cuda, cuda:N or cpu; auto takes the GPU if there is one"""
-    compile: bool = torch.cuda.is_available()
-    """torch.compile the loss"""
-    log_every: int = 100
-    """updates between two lines of metrics"""
-    checkpoint_minutes: float = 5
-    """time between two checkpoints; a rerun goes on from the last one"""
-    track: bool = False
-    """send metrics, results and figures to Weights & Biases too"""
-    wandb_project_name: Annotated[str | None, tyro.conf.arg(aliases=["--wandb-project"])] = None
-    """W&B project; None: WANDB_PROJECT, or latent-actions"""
-    wandb_entity: str | None = None
-    """W&B team or user; None: WANDB_ENTITY, or your default"""
-    capture_video: bool = False
-    """save the first evaluation episodes as policy-<labels>.mp4, also of a finished run"""
-    laptop: bool = False
-    """not the paper's setup: the flags below and a schedule that give a working policy on two cores"""
-    encoder: Literal["impala", "patch"] = "impala"
-    """convolutions of the encoders and the FDM. impala: the paper's; patch: two strided layers, far cheaper"""
-    decode_first: bool = False
-    """decode the latent actions of all videos from the labels, and then clone these actions"""
-    history: int = 3
-    """with --decode-first: frames that the policy sees"""
-    crop: bool = False
-    """with --decode-first: the policy sees only the part of the frame in which the agent's masks lie"""
-    policy_batch_size: int | None = None
-    """with --decode-first: transitions in one update of the policy; None: --batch-size"""
-    cpu_bfloat16: bool = False
-    """train in bfloat16 on a processor that has it natively (AVX-512 BF16)"""
-    clip_steps: int = 16
-    """with --decode-first: consecutive transitions that the policy trains on together, sharing their frames' codes"""
-    policy_shift: int = 0
-    """with --decode-first: largest random shift of the policy's frames in training, in pixels"""
-    policy_mask: bool = False
-    """with --decode-first: the policy holds a segmenter, and sees only the agent and the scenery of all episodes"""
-    pretrain_encoder: bool = False
-    """with --decode-first: first train the policy's encoder on single frames, then its MLP on the frozen codes"""
-    censored_loss: bool = False
-    """the action decoder, and the policy of --decode-first, have a squared error that ignores overshooting -1 and 1"""
+
+
+@dataclass
+class Args(flags.LaptopFlags, flags.RunFlags, MethodArgs):
+    """All flags: those above, then --data-dir, --device, --track and the like, and those of --laptop."""
 
 
 # --- method: defaults ---
-# What differs from the defaults above on each suite, with --quick, with --quick on Distracting Meta-World, and in
-# stage 1 with --laptop.
+# Changes to the defaults above: on the Distracting Control Suite (DCS) and Meta-World (DMW), and with each preset.
 DCS: dict[str, Any] = {"batch_size": 256, "lam_epochs": 1, "lam_lr": 3e-4, "policy_epochs": 1, "policy_lr": 3e-4}
 DCS |= {"lam_clip": 1.0, "policy_clip": 1.0, "decoder_clip": math.inf}
 DMW = DCS | {"batch_size": 128, "lam_epochs": 4, "lam_lr": 1.5e-4, "policy_epochs": 4, "policy_lr": 1.5e-4}
@@ -255,28 +213,12 @@ def schedule(args: Args, stage: str, step: int, updates: int) -> float:
 # --- end method ---
 
 
-LAPTOP = {"encoder": "patch", "decode_first": True, "history": 8, "crop": True, "cpu_bfloat16": True}
-LAPTOP |= {"batch_size": 64, "lam_updates": 3000, "lam_lr": 2e-3, "decoder_updates": 8000, "num_labels": (20_000,)}
-LAPTOP |= {"policy_scale": 2, "policy_batch_size": 128, "policy_updates": 48_000, "policy_lr": 3e-3}
-LAPTOP |= {"weight_decay": 0.05, "log_every": 500, "checkpoint_minutes": 1}
-LAPTOP |= {"probe_size": 640, "eval_episodes": 20, "eval_envs": 10}
-# Under distractors a policy memorizes the backgrounds, unless it sees only the agent and the floor.
-LAPTOP_DCS: dict[str, Any] = {"crop": True, "policy_mask": True, "pretrain_encoder": True, "censored_loss": True}
-LAPTOP_DCS |= {"clip_steps": 1, "policy_shift": 1, "policy_batch_size": 96, "policy_updates": 9000}
-# Meta-World's actions are velocities, so one frame suffices, and a batch can hold as many episodes as frames.
-LAPTOP_DMW: dict[str, Any] = {"history": 1, "clip_steps": 1, "policy_shift": 3, "policy_batch_size": 32}
-LAPTOP_DMW |= {"policy_scale": 1, "policy_updates": 6000, "num_labels": (2000,)}
-LAPTOP_DMW |= {"eval_episodes": 50, "eval_steps": 200, "eval_envs": 2}
-
-
 def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     """The defaults for a task and a preset; the other arguments on the command line override them."""
     dmw = is_meta_world(env)
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
-        changes |= LAPTOP | LAPTOP_LAM | {"crop": False}  # outside the Control Suite it would cut off objects
-    if laptop and env in TASKS:
-        changes |= (LAPTOP_DMW if dmw else LAPTOP_DCS) | LAPTOP_SUITES.get(TASKS[env].suite, {})
+        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES)
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 
@@ -295,7 +237,7 @@ class ResidualBlock(nn.Module):
 
 
 class Impala(nn.Sequential):
-    """IMPALA's convolutional trunk (arXiv 1802.01561): (B, in_channels, H, W) to (B, 32 m, H/8, W/8)."""
+    """IMPALA's convolutional trunk (arXiv 1802.01561): (B, in_channels, H, W) to (B, 32 scale, H/8, W/8)."""
 
     def __init__(self, in_channels: int, scale: int) -> None:
         layers: list[nn.Module] = []
@@ -304,23 +246,6 @@ class Impala(nn.Sequential):
             layers += [ResidualBlock(channels), ResidualBlock(channels)]
             in_channels = channels
         super().__init__(*layers)
-
-
-class Patches(nn.Module):
-    """A cheap trunk with the shapes of IMPALA's: patches of 4 x 4 pixels, then one strided convolution."""
-
-    def __init__(self, in_channels: int, scale: int) -> None:
-        super().__init__()
-        self.embedding = nn.Conv2d(in_channels, 16 * scale, 4, stride=4, bias=False)
-        second = nn.Conv2d(16 * scale, 32 * scale, 3, stride=2, padding=1, bias=False)
-        self.layers = nn.Sequential(
-            nn.BatchNorm2d(16 * scale), nn.ReLU(), second, nn.BatchNorm2d(32 * scale), nn.ReLU()
-        )
-
-    def forward(self, x: Tensor) -> Tensor:
-        # A channels-last weight would have a stack of frames transposed, which takes longer than the convolution.
-        x = F.conv2d(x, self.embedding.weight.contiguous(), stride=4)
-        return self.layers(x.contiguous(memory_format=torch.channels_last))
 
 
 TRUNKS = {"impala": Impala, "patch": Patches}
@@ -342,44 +267,6 @@ class ActionDecoder(nn.Sequential):
         super().__init__(*layers, nn.Linear(hidden_dim, action_dim))
 
 
-class HistoryPolicy(nn.Module):
-    """The policy of --decode-first: it encodes each frame on its own, and an MLP reads the last --history codes.
-
-    box: top, left, height and width of the part of a frame that it sees.
-    """
-
-    def __init__(self, args: Args, box: list[int], action_dim: int, code_dim: int = 64, hidden_dim: int = 256) -> None:
-        super().__init__()
-        self.box, self.history = box, args.history
-        self.foreground = Foreground() if args.policy_mask else None
-        trunk = TRUNKS[args.encoder](4 if self.foreground else 3, args.policy_scale)
-        width, layers = 32 * args.policy_scale * (box[2] // 8) * (box[3] // 8), []
-        if args.pretrain_encoder:
-            width, layers = 128, [nn.Linear(width, 128), nn.BatchNorm1d(128), nn.GELU()]
-        self.encoder = nn.Sequential(trunk, nn.Flatten(), *layers, nn.Linear(width, code_dim), nn.BatchNorm1d(code_dim))
-        first = nn.Linear(args.history * code_dim, hidden_dim)
-        self.mlp = nn.Sequential(first, nn.LayerNorm(hidden_dim), nn.GELU(), ActionDecoder(hidden_dim, action_dim))
-
-    def encode(self, frames: Tensor) -> Tensor:
-        """Clips, uint8 (B, F, H, W, 3), to codes (B, F, code_dim)."""
-        top, left, height, width = self.box
-        cropped = frames[:, :, top : top + height, left : left + width]
-        seen = self.foreground(frames, self.box) if self.foreground else normalise(cropped)
-        return self.encoder(seen.flatten(0, 1)).unflatten(0, frames.shape[:2])
-
-    def head(self, codes: Tensor) -> Tensor:
-        """Codes (B, F, code_dim) to the actions (B, F - history + 1, A) at all frames that have a history."""
-        codes = codes.unfold(1, self.history, 1)
-        changes = 3 * codes.diff()  # small beside the codes, but they tell the velocities
-        return self.mlp(torch.cat([codes[..., -1:], changes], dim=-1).flatten(2))
-
-    def forward(self, frames: Tensor) -> Tensor:
-        return self.head(self.encode(frames))
-
-    def act(self, frames: Tensor) -> Tensor:
-        return self(frames)[:, -1]
-
-
 def orthogonal_init(module: nn.Module) -> None:
     """Orthogonal weights and zero biases; for `nn.Module.apply`."""
     if isinstance(module, (nn.Linear, nn.Conv2d, nn.ConvTranspose2d)):
@@ -388,8 +275,8 @@ def orthogonal_init(module: nn.Module) -> None:
             nn.init.zeros_(module.bias)
 
 
-# A window of frames is t-2, t-1, t, then t+1; and where k > 1 is trained, t+k-2, t+k-1, t+k. Without these LATER is
-# t-1, t, t+1.
+# A window holds the frames t-2, t-1, t (the paper's o_t), then t+1, then t+k-2, t+k-1, t+k (its o_{t+k}).
+# If k is always 1, it ends at t+1, so that LATER is t-1, t, t+1.
 CURRENT, NEXT, LATER = slice(0, 3), 3, slice(-3, None)
 
 
@@ -759,8 +646,8 @@ def train(
 
     Args:
         stage: the word before a hyphen names its arguments: decoder-5000 has --decoder-updates, -lr and -clip.
-        loss_fn: a batch to what is logged, by name; `loss` is minimised.
-        batches: to batches from number `start` on.
+        loss_fn: maps a batch to the values to log, by name; `loss` is minimized.
+        batches: batches(start=n) yields the batches from update n on.
         probe: further numbers to log, which are measured ten times.
     """
     word = stage.partition("-")[0]
@@ -775,7 +662,7 @@ def train(
         if start < updates:
             optimizer.load_state_dict(saved["optimizer"])
     if args.compile:
-        loss_fn = torch.compile(loss_fn, dynamic=False)
+        loss_fn = run.compile(loss_fn)
 
     model.train()
     sums: dict[str, Tensor] = {}
@@ -874,55 +761,14 @@ def decode_policy(
     run.evaluate(count, partial(evaluation.rollout, act, test_set, args, device))
 
 
-def decode_videos(run: Run, args: Args, count: int, latents: cloning.Latents, held_out: cloning.Latents) -> np.ndarray:
-    """Stage 2 of --decode-first: actions for all train frames, by a decoder that learns from `count` labels."""
-    train_set = latents.dataset
-    t = train_set.labelled(count, args.seed)
-    z, actions = latents.around(t), torch.from_numpy(train_set.rows["action"][t])
-    torch.manual_seed(args.seed)
-    decoder = nn.Sequential(nn.BatchNorm1d(z.shape[1]), ActionDecoder(z.shape[1], actions.shape[1]))
-    train_decoder(run, args, decoder.apply(orthogonal_init).to(latents.device), z, actions)
-    run.once(f"decoder-{count}", lambda: held_out.error(decoder, train_set))
-    return cloning.targets(train_set, t, latents.decode(decoder, train_set.transitions))
-
-
-def clone_actions(run: Run, args: Args, count: int, actions: np.ndarray, train_set: Dataset, test_set: Dataset) -> None:
-    """Stage 3 of --decode-first: behavior cloning of `actions`, a row for each frame and NaN if none; then rollouts."""
-    device = get_device(args.device)
-    run.once("region", lambda: cloning.region(train_set, args.crop))
-    torch.manual_seed(args.seed)
-    policy = HistoryPolicy(args, run.result["region"]["box"], actions.shape[1])
-    policy.apply(orthogonal_init).to(device, memory_format=torch.channels_last)
-    if policy.foreground:
-        train_set = policy.foreground.fit(train_set, run.dir / "segmenter.pt", args.policy_updates)
-
-    def loss(network: Callable[[Tensor], Tensor], field: str, batch: Batch) -> dict[str, Tensor]:
-        predicted, is_known = network(batch[field]).float(), ~batch["action"].isnan()
-        action = batch["action"].nan_to_num()
-        if args.censored_loss:
-            errors = (cloning.censor(predicted, action) - action).square()
-        else:
-            errors = F.smooth_l1_loss(predicted, action, reduction="none", beta=0.2)
-        return {"loss": (errors * is_known).sum() / is_known.sum()}
-
-    args = replace(args, batch_size=args.policy_batch_size or args.batch_size)
-    if args.pretrain_encoder:
-        single, nearby = replace(args, history=1), cloning.nearby_actions(train_set, actions)
-        pretrained = HistoryPolicy(single, policy.box, nearby.shape[1]).apply(orthogonal_init).to(device)
-        pretrained.foreground, pretrained.encoder = policy.foreground, policy.encoder
-        batches: Batches = partial(cloning.clips, train_set, nearby, single, device)
-        train(run, args, f"policy-encoder-{count}", pretrained, partial(loss, pretrained, "frames"), batches)
-        batches = cloning.frozen_codes(policy.eval().encode, train_set, actions, args, device)
-        train(run, args, f"policy-{count}", policy, partial(loss, policy.head, "codes"), batches)
-    else:
-        batches = partial(cloning.clips, train_set, actions, args, device)
-        train(run, args, f"policy-{count}", policy, partial(loss, policy, "frames"), batches)
-    run.evaluate(count, partial(evaluation.rollout, policy.act, test_set, args, device))
+def laptop_stages() -> DecodeFirst:
+    """Not the paper's: what --laptop has in place of stages 2 and 3, made of this file's parts."""
+    return DecodeFirst(HistoryPolicy, TRUNKS, ActionDecoder, orthogonal_init, train, train_decoder)
 
 
 def main(args: Args) -> None:
     device = get_device(args.device)
-    cloning.check(args, args.decode_first, "--decode-first")
+    cloning.check(args, args.decode_first, "--decode-first")  # the flags of --laptop's policy
     make_missing_data(args, __file__)
     train_set = cloning.open_train_split(args, FIELDS)
     test_set = open_split(args, "test", FIELDS)
@@ -933,12 +779,13 @@ def main(args: Args) -> None:
     size, action_dim = train_set.image_size, train_set.meta["action_dim"]
     batches = partial(shuffled, train_set, batch_size=args.batch_size, seed=args.seed, device=device)
 
-    # All networks begin here: later, their random numbers would depend on what a resumed run has left to do.
+    # All networks are built here, so that their initial weights do not depend on where a run resumes.
     torch.manual_seed(args.seed)
     policy = Encoder(3 * 3, args.policy_scale, size, args.latent_dim, args.encoder)
     decoder = ActionDecoder(args.latent_dim, action_dim or 1)  # without actions it is never trained
     # --- method: stages ---
     model = LatentActionModel(args, size, action_dim)
+    describe_networks(__file__, args, model, policy, decoder)
     labelled = train_set.labelled(args.lam_labels, args.seed)
     if not action_dim or len(np.unique(train_set.episode_of(labelled))) < 2:
         raise UserError("LAPO-Slots chooses a slot by the true actions of two or more episodes: raise --lam-labels")
@@ -987,20 +834,17 @@ def main(args: Args) -> None:
 
     train_lam(run, args, model, lam_batches, train_set, test_set)
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
-    budgets = run.budgets_left(args) if action_dim else []
-    if args.decode_first and budgets:
-        infer, k = partial(encode, model, args=args), getattr(model, "decoder_offset", 1)
-        latents, held_out = (cloning.Latents(infer, split, FIELDS, device, k) for split in (train_set, test_set))
-        for count in budgets:
-            actions = decode_videos(run, args, count, latents, held_out)
-            clone_actions(run, args, count, actions, train_set, test_set)
-    elif not args.decode_first and args.stages == "all":
+    if args.decode_first:
+        laptop_stages().run(run, args, model, encode, FIELDS, train_set, test_set)
+    elif args.stages == "all":
         clone_latents(run, args, model, policy, batches)
-        for count in budgets:
+        for count in run.budgets_left(args):
             decode_policy(run, args, count, policy, copy.deepcopy(decoder), train_set, test_set)
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
     run.close()
 
 
 if __name__ == "__main__":
-    main(tyro.cli(Args, default=defaults(*env_and_presets(sys.argv[1:], Args.env)), description=__doc__))
+    default = defaults(*env_and_presets(sys.argv[1:], Args.env))
+    help_in_groups(default, __doc__)
+    main(tyro.cli(Args, default=default, description=__doc__))

@@ -307,7 +307,7 @@ def train(
         if start < updates:
             optimizer.load_state_dict(saved["optimizer"])
     if args.compile:
-        loss_fn = torch.compile(loss_fn, dynamic=False)
+        loss_fn = run.compile(loss_fn)
 
     model.train()
     sums: dict[str, Tensor] = {}

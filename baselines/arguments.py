@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
-from pathlib import Path
-from typing import Annotated, Any, ClassVar, Literal
+from typing import Any, ClassVar, Literal
 
-import torch
-import tyro
-
-from common.tasks import TASKS, is_meta_world
+from common.tasks import is_meta_world
+from laptop_recipe import flags
 
 
 @dataclass
-class Args:
+class BaselineArgs:
     env: str = "cheetah-run"
     """task to train on, see common/tasks.py; or the name of a dataset that import_data.py made"""
     seed: int = 1
@@ -45,32 +42,10 @@ class Args:
     """episodes of the policy on held-out backgrounds"""
     eval_steps: int | None = None
     """steps per episode; None: the task's"""
-    eval_envs: int = 20
-    """environments that run side by side, a process each"""
-    data_dir: Path = Path("data")
-    """folder of the datasets"""
-    runs_dir: Path = Path("runs")
-    """folder of the runs"""
-    clips_dir: Path | None = None
-    """folder of the clips that made the dataset, if they are elsewhere now"""
-    variant: str = ""
-    """name of the run's folder; empty: made from the arguments that differ from the defaults"""
-    device: str = "auto"
-    """cuda, cuda:N or cpu; auto takes the GPU if there is one"""
-    compile: bool = torch.cuda.is_available()
-    """torch.compile the loss"""
-    log_every: int = 100
-    """updates between two lines of metrics"""
-    checkpoint_minutes: float = 5
-    """time between two checkpoints; a rerun resumes from the last one"""
-    track: bool = False
-    """send metrics, results and figures to Weights & Biases too"""
-    wandb_project_name: Annotated[str | None, tyro.conf.arg(aliases=["--wandb-project"])] = None
-    """W&B project; None: WANDB_PROJECT, or latent-actions"""
-    wandb_entity: str | None = None
-    """W&B team or user; None: WANDB_ENTITY, or your default"""
-    capture_video: bool = False
-    """save the first evaluation episodes as policy-<labels>.mp4, also of a finished run"""
+
+
+@dataclass
+class Args(flags.RunFlags, BaselineArgs):
     encoder: Literal["impala", "strided", "patch"] = field(default="impala", kw_only=True)
     """impala: the paper's; strided: that of linear_lam.py, with its augmentation; patch: the methods' cheap networks,
     and their policy of --decode-first"""
@@ -116,17 +91,6 @@ QUICK = {
     "checkpoint_minutes": 1,
 }
 QUICK_DMW = {"policy_updates": 200, "eval_steps": 250}
-LAPTOP = {"encoder": "patch", "history": 8, "cpu_bfloat16": True, "batch_size": 64, "num_labels": (20_000,)}
-LAPTOP |= {"policy_scale": 2, "policy_batch_size": 128, "policy_updates": 48_000, "policy_lr": 3e-3}
-LAPTOP |= {"weight_decay": 0.05, "log_every": 500, "checkpoint_minutes": 1}
-LAPTOP |= {"eval_episodes": 20, "eval_envs": 10}
-# Under distractors a policy memorizes the backgrounds, unless it sees only the agent and the floor.
-LAPTOP_DCS: dict[str, Any] = {"crop": True, "policy_mask": True, "pretrain_encoder": True, "censored_loss": True}
-LAPTOP_DCS |= {"clip_steps": 1, "policy_shift": 1, "policy_batch_size": 96, "policy_updates": 9000}
-# Meta-World's actions are velocities, so one frame suffices, and a batch can hold as many episodes as frames.
-LAPTOP_DMW: dict[str, Any] = {"history": 1, "clip_steps": 1, "policy_shift": 3, "policy_batch_size": 32}
-LAPTOP_DMW |= {"policy_scale": 1, "policy_updates": 6000, "num_labels": (2000,)}
-LAPTOP_DMW |= {"eval_episodes": 50, "eval_steps": 200, "eval_envs": 2}
 
 
 def task_defaults(env: str, quick: bool, laptop: bool = False) -> dict[str, Any]:
@@ -139,7 +103,5 @@ def task_defaults(env: str, quick: bool, laptop: bool = False) -> dict[str, Any]
     if quick and is_meta_world(env):
         changes |= QUICK_DMW
     if laptop:
-        changes |= LAPTOP | {"crop": False}
-    if laptop and env in TASKS:
-        changes |= LAPTOP_DMW if is_meta_world(env) else LAPTOP_DCS
+        changes |= {name: value for name, value in flags.preset(env, {}, {}).items() if hasattr(Args, name)}
     return changes

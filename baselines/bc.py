@@ -16,10 +16,11 @@ import tyro
 from baselines import arguments, skeleton
 from baselines.arguments import Args
 from baselines.supervised import Policy, fit, labelled_batches, open_labelled
-from common import cloning, evaluation, pictures
+from common import evaluation, pictures
 from common.cli import env_and_presets
 from common.device import get_device
 from common.run import Run, read_metrics
+from laptop_recipe import cloning
 
 
 def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
@@ -37,7 +38,8 @@ def main(args: Args) -> None:
     for count in run.budgets_left(args):
         labelled = train_set.labelled(count, args.seed)
         if args.encoder == "patch":
-            skeleton.clone_actions(run, args, count, cloning.targets(train_set, labelled), train_set, test_set)
+            actions = cloning.targets(train_set, labelled)
+            skeleton.laptop_stages().clone_actions(run, args, count, actions, train_set, test_set)
             continue
         torch.manual_seed(args.seed)
         policy = Policy(train_set, args.policy_scale, args.latent_dim, device, args.encoder)

@@ -20,13 +20,14 @@ import tyro
 
 from baselines import arguments, skeleton
 from baselines.supervised import Policy, fit, labelled_batches, open_labelled
-from common import cloning, evaluation, pictures
+from common import evaluation, pictures
 from common.cli import UserError, env_and_presets
 from common.data import Batch, Dataset, normalise, shuffled
 from common.device import get_device
 from common.masks import resize, unpack_masks
 from common.run import Run, read_metrics
 from common.tasks import TASKS, is_meta_world
+from laptop_recipe import cloning
 
 
 @dataclass
@@ -138,7 +139,7 @@ def main(args: Args) -> None:
 
         relabelled = relabel(idm, train_set, labelled, device)
         if args.encoder == "patch":
-            skeleton.clone_actions(run, args, count, relabelled.rows["action"], train_set, test_set)
+            skeleton.laptop_stages().clone_actions(run, args, count, relabelled.rows["action"], train_set, test_set)
         else:
             fit(run, args, f"policy-{count}", policy, partial(batches, relabelled))
             run.evaluate(count, partial(evaluation.rollout, policy, test_set, args, device))

@@ -12,11 +12,13 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from baselines.arguments import Args
-from baselines.skeleton import ActionDecoder, Encoder, StridedEncoder, orthogonal_init, train
-from common import cloning
+from baselines.skeleton import StridedEncoder, train
 from common.cli import UserError
 from common.data import Batch, Dataset, ahead, normalise, open_split
 from common.run import Run
+from laptop_recipe import cloning
+from laptop_recipe.blocks import ActionDecoder, Encoder, orthogonal_init
+from laptop_recipe.edits import print_networks
 
 SWAP_PROBABILITY = 0.75
 
@@ -111,4 +113,5 @@ def fit(run: Run, args: Args, stage: str, network: Policy, batches: Callable[...
     def loss(batch: Batch) -> dict[str, Tensor]:
         return {"loss": F.mse_loss(network.predict(batch).float(), batch["action"].float())}
 
+    print_networks(**{stage: network})
     train(run, args, stage, network, loss, batches)

@@ -413,7 +413,9 @@ def convert_weights(source: Path, target: Path, old: Json, values: Json) -> Json
             raise UserError(f"{source / 'lam.pt'}: does not fit the networks of {script}.py")
     for name, state in stages.items():
         save_weights(target / f"{stage_name(name, old)}.pt", state)
-    copy_file(ROOT / f"{script}.py", target / f"{script}.py")
+    from common.run.saved_script import save_code
+
+    save_code(ROOT / f"{script}.py", target)
     return values
 
 

@@ -11,6 +11,7 @@ MOVED = {
     # Modules
     "benchmarks.masked_idm": "baselines.masked_idm",
     "common.action_columns": "extras.action_columns",
+    "common.cloning": "compat.laptop",
     "common.distractors": "common.sim.distractors",
     "common.envs": "common.sim.envs",
     "common.experts": "common.sim.experts",
@@ -65,7 +66,16 @@ MOVED = {
     "importers.stores": "importers.files.stores",
     "importers.tables": "importers.actions.tables",
     "importers.videos": "importers.readers.videos",
+    "segmentation.foreground": "laptop_recipe.foreground",
     # Functions, classes and constants
+    "baselines.arguments:LAPTOP": "compat.laptop:BASELINE_LAPTOP",
+    "baselines.arguments:LAPTOP_DCS": "laptop_recipe.flags",
+    "baselines.arguments:LAPTOP_DMW": "laptop_recipe.flags",
+    "baselines.skeleton:Encoder": "laptop_recipe.blocks",
+    "baselines.skeleton:Impala": "laptop_recipe.blocks",
+    "baselines.skeleton:Patches": "laptop_recipe.blocks",
+    "baselines.skeleton:ResidualBlock": "laptop_recipe.blocks",
+    "baselines.skeleton:clone_actions": "compat.laptop:baselines.skeleton.clone_actions",
     "benchmarks.animation:ZOOM": "benchmarks.retired",
     "benchmarks.figures:ADDED": "benchmarks.retired",
     "benchmarks.figures:EVALUATION": "benchmarks.retired",
@@ -134,6 +144,7 @@ MOVED = {
     "importers.videos:MAX_STRAY": "importers.readers.companions",
     "importers.videos:beside": "compat.retired",
     "importers.videos:find_companion": "importers.readers.companions",
+    "laom_labels:CodeHead": "laptop_recipe.networks",
     "linear_lam:Encoder": "lapo",
     "linear_lam:Impala": "lapo",
     "linear_lam:LATER": "lapo",
@@ -161,3 +172,7 @@ MOVED = {
     "segmentation.sam:load_predictor": "segmentation.weights",
     "trained.control:history_of": "compat.retired",
 }
+for script in ("lapo", "masklam", "laom_labels", "laof", "lapo_slots"):
+    MOVED.update({f"{script}:{name}": "laptop_recipe.flags" for name in ("LAPTOP", "LAPTOP_DCS", "LAPTOP_DMW")})
+    MOVED.update({f"{script}:{name}": f"compat.laptop:{script}.{name}" for name in ("decode_videos", "clone_actions")})
+    MOVED[f"{script}:Foreground"] = "laptop_recipe.foreground"

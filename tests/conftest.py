@@ -14,12 +14,14 @@ from torchvision.models.optical_flow import raft_small
 
 # Sums are rounded alike whatever the number of cores, and processes do not wait for each other.
 os.environ |= {"OMP_NUM_THREADS": "1", "OMP_WAIT_POLICY": "passive"}
+os.environ["PYTHONWARNINGS"] = "error:torch.compile failed"  # as pyproject.toml has it for this process
 os.environ["MPLBACKEND"] = "Agg"  # no windows on a desktop
 torch.set_num_threads(1)
 # Compiling UMAP takes minutes, and interpreting it on a few points seconds.
 os.environ["NUMBA_DISABLE_JIT"] = "1"
 
 LONGEST = ("test_methods.py", "test_losses.py", "test_simulators.py", "test_keypoint_policy.py", "test_make_dataset.py")
+LONGEST = ("test_compatibility.py", "test_compile.py", *LONGEST)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -51,6 +53,15 @@ def forget_temporary_modules(tmp_path_factory):
         file = getattr(sys.modules[name], "__dict__", {}).get("__file__")
         if file and Path(file).is_relative_to(tmp_path_factory.getbasetemp()):
             del sys.modules[name]
+
+
+@pytest.fixture
+def double_precision(monkeypatch):
+    """Trains in float64, where rounding differs between processors by 1e-16, not 1e-7."""
+    monkeypatch.setattr(torch.Tensor, "float", torch.Tensor.double)  # which the scripts write where autocast ends
+    torch.set_default_dtype(torch.float64)
+    yield
+    torch.set_default_dtype(torch.float32)
 
 
 @pytest.fixture

@@ -187,8 +187,9 @@ def test_names_and_arguments_are_still_there(source):
     assert not breaks, "\n".join(breaks)
 
 
-def test_dataclass_fields_keep_their_positions(source):
+def test_dataclass_fields_keep_their_positions(source, monkeypatch):
     """New fields go last or are keyword-only, since a dataclass takes positional arguments too."""
+    monkeypatch.setattr(sys, "meta_path", [*sys.meta_path])  # a released compat/aliases.py adds its finder
     for path, today in modules(source):
         old = load(path)
         for name, value in vars(old).items():

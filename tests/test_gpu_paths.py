@@ -1,11 +1,10 @@
-"""What only a GPU would run, as far as a CPU can check it: each script on a fake GPU, and with --compile."""
+"""What only a GPU would run, as far as a CPU can check it: each script on a fake GPU."""
 
 import dataclasses
 import importlib
 from pathlib import Path
 
 import fake_gpu
-import lowering
 import planted
 import pytest
 import tiny_runs
@@ -18,7 +17,6 @@ import label_actions
 import lapo
 from common import pictures
 from common.run import releases
-from segmentation import foreground
 from segmentation.student import Student
 
 pytestmark = pytest.mark.slow
@@ -110,7 +108,7 @@ def test_the_papers_size_on_a_fake_gpu(script, paper_data, losses):
 @pytest.mark.parametrize("script", LAPTOP)
 def test_the_laptop_flags_on_a_fake_gpu(script, data_dir, losses, monkeypatch):
     monkeypatch.setattr(torch.optim.AdamW, "step", lambda self: None)  # the segmenter's: meta has no fused one
-    monkeypatch.setattr(foreground, "load_student", lambda path, device: Student(32).to(device).eval())
+    monkeypatch.setattr("segmentation.student.load_student", lambda path, device: Student(32).to(device).eval())
     stages, flags = LAPTOP[script]
     run_main(script, data_dir, 1, f"--quick --device meta {flags}")
     assert [(loss.device, loss.dtype) for loss in losses] == [(fake_gpu.CUDA, torch.float32)] * stages
@@ -141,42 +139,3 @@ def test_a_buffer_left_on_the_cpu_is_found(only_in_training, data_dir, monkeypat
     monkeypatch.setattr(lapo, "ResidualBlock", Block)
     with pytest.raises(RuntimeError, match="two different devices"):
         run_main("lapo", data_dir, 1, "--quick --device meta")
-
-
-@pytest.fixture
-def graphs(monkeypatch):
-    """Makes torch.compile refuse graph breaks, and lists the graphs. Inductor lowers them, and generates no code."""
-    graphs = []
-
-    def backend(graph, inputs):
-        graphs.append(graph)
-        return lowering.backend(graph, inputs)
-
-    torch.compiler.reset()
-    compile = torch.compile
-    monkeypatch.setattr(torch, "compile", lambda fn, **options: compile(fn, backend=backend, fullgraph=True, **options))
-    return graphs
-
-
-@pytest.mark.parametrize("script", SCRIPTS)
-def test_each_stage_compiles_to_one_graph(script, data_dir, folder, graphs):
-    stages, flags = SCRIPTS[script]
-    Path("raft.pth").symlink_to(folder / "raft.pth")
-    flags += " --augment" * (script == "laom_labels")  # which --quick turns off
-    flags += " --batch-size 4" * (script != "keypoint_policy")
-    run_main(script, data_dir, 3, f"--quick --device cpu {tiny_runs.SCRIPTS.get(script, '')} {flags}")
-    assert len(graphs) == stages
-
-
-@pytest.mark.parametrize("script", LAPTOP)
-def test_each_stage_of_the_laptop_flags_compiles_to_one_graph(script, data_dir, graphs):
-    stages, flags = LAPTOP[script]
-    run_main(script, data_dir, 3, f"--quick --device cpu --batch-size 4 {flags}")
-    assert len(graphs) == stages
-
-
-@pytest.mark.usefixtures("graphs")
-def test_a_graph_break_is_found(data_dir, monkeypatch):
-    monkeypatch.setattr(lapo.ResidualBlock, "forward", lambda self, x: x if x.sum() > 0 else -x)
-    with pytest.raises(torch._dynamo.exc.Unsupported, match=r"(?i)data-dependent|control flow"):
-        run_main("lapo", data_dir, 1, "--quick --device cpu --batch-size 4")

@@ -52,6 +52,7 @@ FOLDERS = [
     "reports",
     "trained",
     "baselines",
+    "laptop_recipe",
     "segmentation",
     "importers.readers",
     "importers.dataset",

@@ -92,15 +92,6 @@ def test_a_plain_agent_needs_its_mask_predicted(tmp_path):
     assert nmse[1] < 0.7 * nmse[0], nmse
 
 
-@pytest.fixture
-def double_precision(monkeypatch):
-    """Trains in float64, where rounding differs between processors by 1e-16, not 1e-7."""
-    monkeypatch.setattr(torch.Tensor, "float", torch.Tensor.double)  # which the scripts write where autocast ends
-    torch.set_default_dtype(torch.float64)
-    yield
-    torch.set_default_dtype(torch.float32)
-
-
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_golden_losses(script, folder, data_dir, tmp_path, double_precision, monkeypatch):
     """Ten updates give the losses of tests/golden_losses.json. To record them anew, delete its line and run this."""

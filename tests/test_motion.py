@@ -105,7 +105,7 @@ def test_the_presets_loss_is_the_masked_error_alone():
     inside = batch["frames"][:, :, 8:24, 8:24] / 255
     loss = masklam.lam_loss(model, batch, args)["loss"]
     torch.testing.assert_close(loss, F.mse_loss(inside[:, 2], inside[:, -1]))
-    args.predict_mask = 1
+    _, args, model = build("masklam", predict_mask=1)
     batch["masks"][:, 2] = 0
     assert masklam.lam_loss(model, batch, args)["loss"] > loss + 1
 

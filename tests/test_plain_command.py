@@ -165,6 +165,8 @@ def test_with_a_gpu_it_makes_the_starter_and_trains_the_papers_networks(losses, 
     assert re.search(r"GB.*minutes.*paper's 9,000,000.*Rendering", cost, re.S)
     run(command)
     assert [(loss.device, loss.dtype) for loss in losses] == [(fake_gpu.CUDA, torch.float32)] * 3
+    (row,) = read_runs(Path("runs")).itertuples()
+    assert "starter" in row.notes and row.folder.parent.name.startswith("starter_")
     result = only_result()
     assert result["distilled"] and "policy-30" in result and not result["args"]["laptop"]
     assert missing_data.preset_of(DATA) == "starter" and read_json(DATA / "meta.json")["backgrounds"] == "davis"

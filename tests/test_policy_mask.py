@@ -11,6 +11,7 @@ import pytest
 import shortcuts
 import tiny_runs
 import torch
+from segmentation.foreground import Foreground, with_masks_of
 from tiny_runs import CLIPS, MASKED
 
 import masklam
@@ -20,7 +21,6 @@ from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset
 from common.installation import ROOT
 from common.masks import iou
-from segmentation.foreground import Foreground, with_masks_of
 from segmentation.student import Student, save_student
 from trained.control import Controller
 from trained.inference import TrainedRun

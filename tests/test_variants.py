@@ -1,29 +1,112 @@
-"""Each change in docs/variants.md, made to a copy of masklam.py, gives a method that trains."""
+"""An edit of a copy of masklam.py changes what it trains, or the run says that it does not."""
 
-import json
+import inspect
 import re
+import shutil
 from pathlib import Path
 
 import pytest
-from tiny_runs import run
+import torch
+from checkout import ROOT
+from research import edit, python
 
-ROOT = Path(__file__).parents[1]
+from common import evaluation, pictures
+from common.run import read_metrics
+from laptop_recipe import blocks, networks, policy
+from trained.control import Controller
+
 PAGE = (ROOT / "docs/variants.md").read_text()
 VARIANTS = {section.partition("\n")[0]: section for section in PAGE.split("\n### ")[1:]}
 assert VARIANTS and all("```diff" in section for section in VARIANTS.values())
+NETWORKS = "# --- method: networks ---\n"
 
 
+@pytest.fixture
+def train(data_dir, tmp_path, monkeypatch, capsys):
+    """Trains mine.py, at first a copy of masklam.py. Returns its losses and its warnings."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(evaluation, "probe", lambda *args, **kwargs: {})
+    monkeypatch.setattr(pictures, "frame_rows", lambda *args: None)
+    shutil.copy(ROOT / "masklam.py", "mine.py")
+
+    def train(flags):
+        shutil.rmtree("runs", ignore_errors=True)
+        short = "--stages lam --lam-updates 1 --decoder-updates 1 --policy-updates 1 --batch-size 4 --latent-dim 8"
+        python(f"mine.py --env planted --data-dir {data_dir} --variant x {short} {flags}")
+        losses = [line["loss"] for line in read_metrics(Path("runs/mine/planted/x/seed1"))]
+        return losses, re.findall(r"warning: mine.py:\d+: (.*);", capsys.readouterr().out)
+
+    return train
+
+
+@pytest.mark.parametrize("preset", ["--quick", "--laptop"])
 @pytest.mark.parametrize("title", VARIANTS)
-def test_variant(title, data_dir, tmp_path, monkeypatch):
-    source = (ROOT / "masklam.py").read_text()
+def test_a_variant_of_the_manual_changes_the_loss(title, preset, train):
+    plain, _ = train(preset + " --no-warp" * (title == "Residual prediction"))
     for change in re.findall(r"```diff\n(.*?)```", VARIANTS[title], re.DOTALL):
         lines = change.splitlines(keepends=True)
         old, new = ("".join(line[1:] or "\n" for line in lines if line[0] != sign) for sign in "+-")
-        assert source.count(old) == 1, old
-        source = source.replace(old, new)
-    name = "_".join(title.lower().split())
-    (tmp_path / f"{name}.py").write_text(source)
-    monkeypatch.syspath_prepend(tmp_path)
-    run(name, tmp_path, *f"--env planted --data-dir {data_dir} --stages lam --lam-updates 2 --probe-size 4".split())
-    [result] = tmp_path.glob("runs/*/planted/*/seed1/result.json")
-    assert json.loads(result.read_text())["trained"]["nmse"] > 0
+        assert Path("mine.py").read_text().count(old) == 1, old
+        edit("mine.py", old, new)
+    losses, warnings = train(preset)
+    assert losses != pytest.approx(plain, rel=1e-5) and not warnings
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new"),
+    [
+        ("ForwardModel", "torch.tanh(self.decoder", "torch.sin(self.decoder"),
+        ("ResidualBlock", "F.relu", "F.gelu"),
+        ("Encoder", "nn.Flatten(), nn.ReLU()", "nn.Flatten()"),
+        ("clone_latents", "F.mse_loss(predict_latents", "F.l1_loss(predict_latents"),
+        ("this branch", "*shape, outputs, args.encoder", "*shape, outputs"),
+    ],
+)
+def test_an_edit_that_the_preset_does_not_use_is_named(name, old, new, train):
+    edit("mine.py", old, new)
+    assert train("--laptop")[1] == [f"your edit of {name} is not used with --laptop"]
+    assert train("--quick")[1] == []
+
+
+def test_the_preset_is_not_blamed_for_another_cause(train):
+    edit("mine.py", "dilate(masks, args.mask_dilation)", "dilate(masks, 2 * args.mask_dilation)")
+    assert train("--laptop")[1] == ["your edit of this branch is not used with these flags"]
+    assert train("--laptop --mask-dilation 1")[1] == []
+
+
+def test_a_default_that_the_preset_overrules_is_named(train):
+    edit("mine.py", "lam_lr: float = 6e-4", "lam_lr: float = 1e-5")
+    assert train("--laptop")[1] == ["your default of lam_lr is not used with --laptop, where it is 0.003"]
+    assert train("--laptop --lam-lr 1e-4")[1] == []
+
+
+def test_comments_and_a_switch_of_ones_own_get_no_warning(train):
+    edit("mine.py", "The FDM: o_t", "My notes")
+    edit("mine.py", "    idm_scale: int", "    doubled: bool = False  # mine\n    idm_scale: int")
+    edit("mine.py", "z = self.idm(seen)", "z = 2 * self.idm(seen) if self.args.doubled else self.idm(seen)")
+    assert train("--laptop")[1] == []
+
+
+@pytest.mark.parametrize(
+    ("network", "before", "old", "new"),
+    [
+        (networks.WarpModel, NETWORKS, "0.015", "0.1"),
+        (blocks.Patches, "TRUNKS =", "nn.ReLU()", "nn.Tanh()"),
+        (policy.HistoryPolicy, NETWORKS, "hidden_dim: int = 256", "hidden_dim: int = 8"),
+    ],
+)
+def test_a_pasted_network_trains_and_loads(network, before, old, new, train):
+    plain, _ = train("--laptop --stages all")
+    edit("mine.py", before, inspect.getsource(network).replace(old, new) + before)
+    losses, warnings = train("--laptop --stages all")
+    assert losses != plain and not warnings
+    assert Controller("runs/mine/planted/x/seed1")(torch.zeros(32, 32, 3).byte().numpy()).shape == (2,)
+    assert train("--quick")[1] == [f"your edit of {network.__name__} is not used with these flags"]
+
+
+def test_the_later_stages_of_the_preset_use_the_copys_parts(train):
+    edit("mine.py", "action_dim: int, hidden_dim: int = 256", "action_dim: int, hidden_dim: int = 7")
+    assert train("--laptop --stages all --num-labels 50")[1] == []
+    for stage in ("decoder", "policy"):
+        *_, weight, _ = torch.load(f"runs/mine/planted/x/seed1/{stage}-50.pt")["model"].values()
+        assert weight.shape == (2, 7)

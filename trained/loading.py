@@ -20,7 +20,7 @@ from common.evaluation import history_of
 from common.installation import ROOT
 from common.run import read_checkpoint
 from common.run.own_modules import PACKAGE, late_imports, modules_of
-from common.run.saved_script import same_code
+from common.run.saved_script import is_released, same_code
 
 IMPORT_NUMBERS = itertools.count()
 SHIPPED = ROOT / "pretrained"
@@ -88,6 +88,14 @@ def import_script(path: Path) -> ModuleType:
         raise UserError(f"{path} imports {error.name}; install it, or add its folder to PYTHONPATH") from error
 
 
+def import_released(script: Path, run: Path) -> ModuleType:
+    """Imports the project's script for a shipped run, which has no copy of it. UserError if it was edited."""
+    for path in (script, *modules_of(script).values()):
+        if not is_released(path):
+            raise UserError(f"{path} was edited, and the shipped run {run.name} needs it; restore it, and edit a copy")
+    return import_file(script)
+
+
 def load_weights(network: nn.Module, path: Path) -> nn.Module:
     """The network with the weights of a saved stage, in evaluation mode."""
     try:
@@ -101,9 +109,9 @@ def load_script(folder: Path, result: dict[str, Any], device: str) -> tuple[Any,
     """A run's saved script as a module, and its arguments. result: the content of its result.json."""
     if "no_weights" in result:
         raise UserError(f"{folder} was converted without its weights: {result['no_weights']}")
-    is_shipped = folder.resolve().parent == SHIPPED.resolve()  # these runs come with the scripts, and have no copy
-    name = f"{result['script']}.py"
-    module = import_file(ROOT / name) if is_shipped else import_script(folder / name)
+    saved = folder / f"{result['script']}.py"
+    is_shipped = not saved.exists() and result in map(read_json, SHIPPED.glob("*/result.json"))  # or a copy of one
+    module = import_released(ROOT / saved.name, folder) if is_shipped else import_script(saved)
     values = result["args"] | {"device": device}
     for field in fields(module.Args):
         if "Path" in str(field.type) and values.get(field.name):  # JSON holds paths as strings
@@ -132,7 +140,8 @@ def load_actor(folder: Path, script: Any, args: Any, count: int, device: torch.d
     """The policy of a method's run for `count` labels: uint8 (B, history, H, W, 3) to actions (B, A) in [-1, 1]."""
     result = read_json(folder / "result.json")
     if "region" in result:  # only a HistoryPolicy has one: of --decode-first, or a baseline with --encoder patch
-        network = getattr(script, "skeleton", script).HistoryPolicy  # a baseline's networks are in a module
+        owner = getattr(script, "skeleton", script)  # a baseline's networks are in a module
+        network = owner.laptop_stages().policy if hasattr(owner, "laptop_stages") else owner.HistoryPolicy
         action_dim = read_json(folder / "args.json")["data.action_dim"]
         policy = network(args, result["region"]["box"], action_dim)
         load_weights(policy, folder / f"policy-{count}.pt")

@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from warnings import warn
 
 import numpy as np
 import torch
@@ -139,10 +140,15 @@ class Run:
     def __init__(self, args: Any, default: Any, script: str, dataset: Dataset, has_lam: bool = True) -> None:
         self.name, self.transitions = Path(script).stem, len(dataset.transitions)
         self.has_lam = has_lam
+        self.lacks_actions = has_lam and not dataset.meta["action_dim"] and args.stages == "all"
+        self.can_compile = True
         convert_paths(args)
         self.capture_video = getattr(args, "capture_video", False)  # copies of older scripts lack the flag
         device = get_device(args.device)
-        variant = run_folder.shorten(args.variant or difference(args, default))
+        label = difference(args, default)
+        if dataset.meta.get("starter"):  # apart from runs of the paper's size, in folders and tables
+            label = "starter" if label == "default" else f"starter_{label}"
+        variant = run_folder.shorten(args.variant or label)
         self.dir = args.runs_dir / self.name / args.env / variant / f"seed{args.seed}"
         settings = fixed_settings(args) | {f"data.{name}": value for name, value in dataset.meta.items()}
         request = Path(script), settings, fixed_settings(default)
@@ -150,7 +156,7 @@ class Run:
             self.dir = find_begun(self.dir, *request)
         if not run_folder.has_trained(self.dir):
             require_preset(args, default)
-        requested = {"script": self.name, "difference": difference(args, default), "args": dataclasses.asdict(args)}
+        requested = {"script": self.name, "difference": label, "args": dataclasses.asdict(args)}
         shrink_default_budgets(args, default, dataset)  # only now: the run's name and settings hold what was asked for
 
         self.lock = run_folder.claim(self.dir)
@@ -211,6 +217,9 @@ class Run:
         """Sends the final results and figures to Weights & Biases, and releases the folder."""
         for warning in self.result.get("dead", {}).values():  # training has scrolled them out of sight
             print(f"warning: {self.dir}: {warning}", flush=True)
+        if self.lacks_actions and "trained" in self.result:
+            self.record(no_actions=True)
+            print(f"{self.dir} ends here: a policy needs actions, and the dataset has none; import some with --actions")
         if self.tracker:
             self.tracker.publish(self.result)
             self.tracker.run.finish()
@@ -218,6 +227,8 @@ class Run:
         self.lock.close()
 
     def is_finished(self, args: Any) -> bool:
+        if self.lacks_actions:
+            return "no_actions" in self.result
         return ("trained" in self.result or not self.has_lam) and not self.budgets_left(args)
 
     def budgets_left(self, args: Any) -> list[int]:
@@ -226,7 +237,31 @@ class Run:
         def is_done(name: str) -> bool:
             return name in self.result and (not self.capture_video or (self.dir / f"{name}.mp4").exists())
 
-        return [count for count in args.num_labels if args.stages == "all" and not is_done(f"policy-{count}")]
+        budgets = args.num_labels if args.stages == "all" and not self.lacks_actions else ()
+        return [count for count in budgets if not is_done(f"policy-{count}")]
+
+    def compile(self, loss_fn: Callable[..., Any]) -> Callable[..., Any]:
+        """torch.compile of a loss. If that fails, the run warns, and computes this loss and all later ones eagerly."""
+        from torch._dynamo.exc import TorchDynamoException  # only here: it is slow to import
+        from torch._functorch import config
+
+        compiled = torch.compile(loss_fn, dynamic=False)
+        option = "force_non_lazy_backward_lowering"  # or that half would fail outside this call; older torch lacks it
+
+        def loss(*batch: Any) -> Any:
+            if not self.can_compile:
+                return loss_fn(*batch)
+            try:
+                with config.patch({option: True} if hasattr(config, option) else {}):
+                    return compiled(*batch)
+            except TorchDynamoException as error:
+                cause = str(getattr(error, "inner_exception", error)).strip().partition("\n")[0]
+            logs = loss_fn(*batch)  # a fault of the loss itself shows here, with its plain traceback
+            self.can_compile = False
+            warn(f"torch.compile failed, so the run continues as with --no-compile ({cause})", stacklevel=2)
+            return logs
+
+        return loss
 
     def evaluate(self, count: int, rollout: Callable[..., dict[str, Any]]) -> None:
         """Rolls out the policy of a label budget. If only its video was missing, the recorded result stays."""

@@ -1,4 +1,4 @@
-"""The files that are part of a script: the user's own modules, and those of baselines/. Found without running any."""
+"""The files that are part of a script: the user's own modules, and ours that hold networks. None is executed."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from pathlib import Path
 from common.cli import UserError
 
 PACKAGE = "baselines"  # its modules hold networks and a training loop, so they are saved with a script that uses them
+RECIPE = "laptop_recipe"  # likewise
 HELPERS = {"benchmarks", "common", "compat", "extras", "importers", "reports", "segmentation", "trained"}
 
 
@@ -60,7 +61,7 @@ def roots_of(top: str) -> list[Path]:
         return []
     places = (spec.submodule_search_locations or [spec.origin or ""]) if spec else []
     roots = [Path(place).parent for place in places if place]
-    return [root for root in roots if top == PACKAGE or not holds_libraries(root)]
+    return [root for root in roots if top in (PACKAGE, RECIPE) or not holds_libraries(root)]
 
 
 def files_of(name: str, folder: Path | None) -> Iterator[tuple[str, Path]]:

@@ -13,6 +13,8 @@ from pathlib import Path
 
 from common.cli import read_json, write_json
 from common.installation import ROOT
+from common.run.own_modules import RECIPE, parse
+from common.run.pieces import piece_digests
 
 HASHES = Path(__file__).with_name("releases.json")  # by file name, oldest first
 
@@ -26,10 +28,15 @@ def is_released(path: Path) -> bool:
     return digest(path) in read_json(HASHES).get(path.name, [])
 
 
+def released_pieces() -> set[str]:
+    """The `piece_digests` of the paper's scripts and the laptop recipe, over all releases that warn of unused edits."""
+    return set(read_json(HASHES)["pieces"].split())
+
+
 def saved_by_runs(checkout: Path) -> list[Path]:
     """The files of a checkout of which runs keep a copy."""
     scripts = [path for path in checkout.glob("*.py") if b" = Run(" in path.read_bytes()]
-    return sorted([*scripts, *checkout.glob("baselines/*.py")])
+    return sorted([*scripts, *checkout.glob("baselines/*.py"), *checkout.glob(f"{RECIPE}/*.py")])
 
 
 def add(paths: Iterable[Path]) -> None:
@@ -38,6 +45,8 @@ def add(paths: Iterable[Path]) -> None:
     for path in paths:
         if digest(path) not in hashes.setdefault(path.name, []):
             hashes[path.name].append(digest(path))
+        if b"describe_networks(" in path.read_bytes() or path.parent.name == RECIPE:
+            hashes["pieces"] = " ".join(sorted({*hashes.get("pieces", "").split(), *piece_digests(parse(path))}))
     write_json(HASHES, hashes)
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from common.cli import UserError, atomic_path
 from common.installation import ROOT, installed, is_the_program
-from common.run.own_modules import PACKAGE, modules_of, parse
+from common.run.own_modules import PACKAGE, RECIPE, modules_of, parse
 
 # An environment variable, not a flag, so that it also reaches copies of older scripts.
 USE_SAVED_SCRIPT = "MASKLAM_USE_SAVED_SCRIPT"
@@ -20,8 +20,8 @@ NOTICE = "Using the saved script"
 
 
 def flags_of(tree: ast.Module) -> dict[str, ast.AnnAssign]:
-    """The fields of a script's `Args`, by name."""
-    classes = [node for node in tree.body if isinstance(node, ast.ClassDef) and node.name == "Args"]
+    """The fields of a script's `Args` and `MethodArgs`, by name."""
+    classes = [node for node in tree.body if isinstance(node, ast.ClassDef) and node.name.endswith("Args")]
     fields = [node for each in classes for node in each.body if isinstance(node, ast.AnnAssign)]
     return {ast.unparse(field.target): field for field in fields}
 
@@ -51,7 +51,7 @@ def save_code(script: Path, folder: Path) -> None:
     """Copies the script and its modules into a run's folder, unless they are there."""
     is_new = not (folder / script.name).exists()  # an older run may have trained with other versions of user's modules
     for name, source in (modules_of(script) | {script.name: script}).items():
-        if not (folder / name).exists() and (is_new or name.startswith(f"{PACKAGE}/")):
+        if not (folder / name).exists() and (is_new or Path(name).parts[0] in (PACKAGE, RECIPE)):
             with atomic_path(folder / name) as path:
                 shutil.copy(source, path)
 
@@ -63,9 +63,9 @@ def is_released(path: Path) -> bool:
 
 
 def same_code(path: Path, saved: Path) -> bool:
-    """Whether both do the same. Older runs saved no modules: of PACKAGE, only released ones can stand in."""
+    """Whether both do the same. Older runs saved no modules: of ours, only released ones can stand in."""
     if not saved.exists():
-        return path.parent.name != PACKAGE or is_released(path)
+        return path.parent.name not in (PACKAGE, RECIPE) or is_released(path)
     new_flags = flags_of(parse(path)).keys() - flags_of(parse(saved)).keys()
     return code_of(path, new_flags) == code_of(saved)
 

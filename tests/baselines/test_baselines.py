@@ -17,11 +17,13 @@ import reproduce
 from baselines import bc, idm, skeleton, supervised
 from common.cli import UserError, write_json
 from common.data import Dataset
+from laptop_recipe import blocks
 
 
 def test_networks_and_training_loop_are_the_methods():
-    networks = ("ResidualBlock", "Impala", "Patches", "Encoder", "ActionDecoder", "HistoryPolicy")
-    for name in (*networks, "orthogonal_init", "schedule", "train", "clone_actions"):
+    for name in ("ResidualBlock", "Impala", "Encoder", "ActionDecoder", "orthogonal_init"):
+        assert inspect.getsource(getattr(blocks, name)) == inspect.getsource(getattr(masklam, name))
+    for name in ("schedule", "train"):
         assert inspect.getsource(getattr(skeleton, name)) == inspect.getsource(getattr(masklam, name))
     for name in ("random_overlay", "random_shift", "StridedEncoder"):
         assert inspect.getsource(getattr(skeleton, name)) == inspect.getsource(getattr(linear_lam, name))

@@ -65,6 +65,28 @@ def test_a_copy_with_a_history_of_its_own(case, tmp_path):
     assert outcomes[0] == outcomes[1] == outcomes[2]
 
 
+@pytest.mark.parametrize("field", ["policy_shift: int = 2", "clip_steps: int = 0", "policy_mask: bool = True"])
+@pytest.mark.parametrize("preset", ["--quick", "--laptop"])
+def test_a_copys_own_field_is_no_later_flag_of_ours(field, preset, case, tmp_path):
+    case("dead_training")
+    shutil.copy(old_versions.export("83420d9", tmp_path / "old") / "masklam.py", "mine.py")
+    command = f"mine.py --env d {preset} --lam-updates 1 --probe-size 4 --batch-size 4 {ALL_STAGES}"
+    python(f"{command} --variant plain")
+    edit("mine.py", "    seed: int = 1\n", f"    {field}\n    seed: int = 1\n")
+    python(f"{command} --variant own")
+    assert result("own", "mine")["policy-343"] == result("plain", "mine")["policy-343"]
+
+
+def test_a_flag_with_an_earlier_default_asks_for_a_new_run(case, tmp_path):
+    case("dead_training")
+    old_versions.export("83420d9", tmp_path / "old")
+    command = "masklam.py --env d --laptop --stages lam --lam-updates 2 --probe-size 4"
+    python(f"old/{command}")
+    python(f"{command} --max-offset 1")
+    new = result("laptop_lam-updates=2_max-offset=1_probe-size=4")
+    assert new["args"]["warp"] and "trained" in new
+
+
 @pytest.mark.parametrize("updates", [10_000, 4000])  # the default of today, and of that release
 def test_a_command_finds_its_run_after_a_default_has_changed(updates, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

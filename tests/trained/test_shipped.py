@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+import shutil
 
 import av
 import numpy as np
@@ -29,6 +30,20 @@ def test_a_folder_of_the_same_name_comes_first(tmp_path):
     (tmp_path / "lapo-cheetah").mkdir()
     with pytest.raises(UserError, match=r"^lapo-cheetah is no run"):
         TrainedRun("lapo-cheetah")
+
+
+def test_a_copy_of_one_loads():
+    shutil.copytree(SHIPPED / "masklam-cheetah", "copy")
+    frame = np.full((64, 64, 3), 100, np.uint8)
+    np.testing.assert_array_equal(Controller("copy", "cpu")(frame), Controller("masklam-cheetah", "cpu")(frame))
+
+
+def test_an_edit_of_their_script_is_named(tmp_path, monkeypatch):
+    source = (SHIPPED.parent / "masklam.py").read_text()
+    (tmp_path / "masklam.py").write_text(source.replace("z = self.idm(seen)", "z = self.idm(seen).round()"))
+    monkeypatch.setattr("trained.loading.ROOT", tmp_path)
+    with pytest.raises(UserError, match=r"masklam\.py was edited, and the shipped run masklam-cheetah"):
+        TrainedRun("masklam-cheetah")
 
 
 def test_todays_scripts_still_fit_their_weights():

@@ -99,7 +99,7 @@ def edit(path: Path, old: str, new: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "old", "new"), [("skeleton", "F.relu", "F.gelu"), ("supervised", "F.mse_loss", "F.l1_loss")]
+    ("name", "old", "new"), [("skeleton", "nn.ReLU", "nn.GELU"), ("supervised", "F.mse_loss", "F.l1_loss")]
 )
 def test_a_baseline_notices_a_change_of_its_networks_or_loss(name, old, new, train_bc):
     train_bc()
@@ -123,10 +123,10 @@ def test_a_baseline_loads_with_the_networks_that_it_had(train_bc):
 def test_an_older_baseline_run_continues_only_with_released_modules(train_bc, capsys):
     train_bc()
     shutil.rmtree(BC_RUN / "baselines")
-    edit(Path("baselines/skeleton.py"), "F.relu", "F.gelu")
+    edit(Path("baselines/skeleton.py"), "nn.ReLU", "nn.GELU")
     with pytest.raises(UserError, match=r"skeleton\.py was edited"):
         train_bc()
-    edit(Path("baselines/skeleton.py"), "F.gelu", "F.relu")
+    edit(Path("baselines/skeleton.py"), "nn.GELU", "nn.ReLU")
     train_bc()
     assert capsys.readouterr().out.endswith("is finished\n")
 
@@ -134,6 +134,6 @@ def test_an_older_baseline_run_continues_only_with_released_modules(train_bc, ca
 def test_a_false_start_of_a_baseline_keeps_no_module(train_bc):
     with pytest.raises(UserError, match="positive numbers"):
         train_bc("--num-labels", "0")
-    edit(Path("baselines/skeleton.py"), "F.relu", "F.gelu")
+    edit(Path("baselines/skeleton.py"), "nn.ReLU", "nn.GELU")
     train_bc()
-    assert "F.gelu" in (BC_RUN / "baselines/skeleton.py").read_text()
+    assert "nn.GELU" in (BC_RUN / "baselines/skeleton.py").read_text()

@@ -19,31 +19,26 @@ from common.tasks import TASKS, is_meta_world
 
 OFFSETS = (-3, -1, 0, 1, 2, 4)  # of the latent actions that the decoder sees: a torque shows in the steps after it
 NEARBY = (0, -8, -4, -2, -1, 1, 2, 4, 8)  # of the actions that --pretrain-encoder predicts from a frame
-CLIP_STEPS = 16  # --clip-steps of scripts that lack the flag
+CLIP_STEPS = 16  # the default of --clip-steps
 CHUNK = 4096  # transitions that are decoded at once
 RARE = 0.01  # share of the frames in which the agent may leave the cropped region, on each side
-
-
-def clip_flags(args: Any) -> tuple[int, int]:
-    """--clip-steps and --policy-shift, which copies of scripts from before 0.14.0 lack."""
-    return getattr(args, "clip_steps", CLIP_STEPS), getattr(args, "policy_shift", 0)
 
 
 def check(args: Any, is_used: bool, switch: str) -> None:
     """UserError for flags of the policy that are out of range, or that would do nothing without `switch`."""
     for name, least in {"history": 1, "policy_batch_size": 1, "clip_steps": 1, "policy_shift": 0}.items():
-        if (value := getattr(args, name, None)) is not None and value < least:
+        if (value := getattr(args, name)) is not None and value < least:
             raise UserError(f"--{name.replace('_', '-')} {value}: must be at least {least}")
-    if getattr(args, "decode_first", False) and args.stages == "all" and args.batch_size < 2:
+    if is_used and switch == "--decode-first" and args.stages == "all" and args.batch_size < 2:
         raise UserError(f"--batch-size {args.batch_size}: the batch norm of --decode-first needs at least 2")
     if not is_used and (args.crop or args.policy_batch_size or args.history != evaluation.HISTORY):
         neutral = f"--no-crop --history {evaluation.HISTORY} --policy-batch-size None"
         raise UserError(f"--crop, --history and --policy-batch-size need {switch}; without it, give {neutral}")
-    if is_used or getattr(args, "laptop", False):  # the preset sets the flags below
+    if is_used or args.laptop:  # the preset sets the flags below
         return
-    if clip_flags(args) != (CLIP_STEPS, 0):
+    if (args.clip_steps, args.policy_shift) != (CLIP_STEPS, 0):
         raise UserError(f"--clip-steps and --policy-shift need {switch}")
-    if getattr(args, "policy_mask", False) or getattr(args, "pretrain_encoder", False):
+    if args.policy_mask or args.pretrain_encoder:
         raise UserError(f"--policy-mask and --pretrain-encoder need {switch}")
 
 
@@ -118,7 +113,7 @@ def nearby_actions(dataset: Dataset, actions: np.ndarray) -> np.ndarray:
 def policy_frames(dataset: Dataset, index: np.ndarray, args: Any, pin: bool = False) -> Tensor:
     """The frames at `index`, uint8 (B, F, H, W, 3); with --policy-mask their masks are a fourth channel."""
     frames = dataset.read("frames", index, pin=pin)
-    if not getattr(args, "policy_mask", False):
+    if not args.policy_mask:
         return frames
     both = torch.empty(*frames.shape[:-1], 4, dtype=torch.uint8, pin_memory=pin)
     for channel in range(3):  # far faster than concatenating along so short an axis
@@ -144,7 +139,7 @@ def clips(dataset: Dataset, actions: np.ndarray, args: Any, device: torch.device
     frames of a clip get the same cyclic shift.
     """
     known = np.flatnonzero(~np.isnan(actions[:, 0]))
-    length, shift = clip_flags(args)
+    length, shift = args.clip_steps, args.policy_shift
     steps = range(-(length // 2), length - length // 2)
     count = max(-(-args.batch_size // length), 2 if length == 1 else 1)  # batch norm needs two frames
 

@@ -1,0 +1,122 @@
+"""The flags that each script's Args inherits, and the preset --laptop.
+
+Users' copies inherit them too, and may have any other name as a field. So a new setting becomes a field of the scripts,
+which pass it as a parameter.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+import torch
+import tyro
+
+from common.cli import UserError
+from common.tasks import TASKS, is_meta_world
+
+
+@dataclass
+class RunFlags:
+    """Where and how a run executes. It may resume with other values."""
+
+    eval_envs: int = 20
+    """environments that run side by side, a process each"""
+    data_dir: Path = Path("data")
+    """folder of the datasets"""
+    runs_dir: Path = Path("runs")
+    """folder of the runs"""
+    clips_dir: Path | None = None
+    """folder of the clips that made the dataset, if they are elsewhere now"""
+    variant: str = ""
+    """name of the run's folder; empty: made from the arguments that differ from the defaults"""
+    device: str = "auto"
+    """cuda, cuda:N or cpu; auto takes the GPU if there is one"""
+    compile: bool = torch.cuda.is_available()
+    """torch.compile the loss"""
+    log_every: int = 100
+    """updates between two lines of metrics"""
+    checkpoint_minutes: float = 5
+    """time between two checkpoints; a rerun resumes from the last one"""
+    track: bool = False
+    """send metrics, results and figures to Weights & Biases too"""
+    wandb_project_name: Annotated[str | None, tyro.conf.arg(aliases=["--wandb-project"])] = None
+    """W&B project; None: WANDB_PROJECT, or latent-actions"""
+    wandb_entity: str | None = None
+    """W&B team or user; None: WANDB_ENTITY, or your default"""
+    capture_video: bool = False
+    """save the first evaluation episodes as policy-<labels>.mp4, also of a finished run"""
+
+
+@dataclass
+class LaptopFlags:
+    """The parts of the recipe that all methods have."""
+
+    laptop: bool = False
+    """our recipe, not the paper's: small networks and a schedule that give a working policy on two cores"""
+    encoder: Literal["impala", "patch"] = "impala"
+    """convolutions of the encoders and the FDM. impala: the paper's; patch: two strided layers, far cheaper"""
+    decode_first: bool = False
+    """decode the latent actions of all videos from the labels, and then clone these actions"""
+    history: int = 3
+    """with --decode-first: frames that the policy sees"""
+    crop: bool = False
+    """with --decode-first: the policy sees only the part of the frame in which the agent's masks lie"""
+    policy_batch_size: int | None = None
+    """with --decode-first: transitions in one update of the policy; None: --batch-size"""
+    cpu_bfloat16: bool = False
+    """train in bfloat16 on a processor that has it natively (AVX-512 BF16)"""
+    clip_steps: int = 16
+    """with --decode-first: consecutive transitions that the policy trains on together, sharing their frames' codes"""
+    policy_shift: int = 0
+    """with --decode-first: largest random shift of the policy's frames in training, in pixels"""
+    policy_mask: bool = False
+    """with --decode-first: the policy holds a segmenter, and sees only the agent and the scenery of all episodes"""
+    pretrain_encoder: bool = False
+    """with --decode-first: first train the policy's encoder on single frames, then its MLP on the frozen codes"""
+    censored_loss: bool = False
+    """the action decoder, and the policy of --decode-first, have a squared error that ignores overshooting -1 and 1"""
+
+
+# With those of stage 1, which only some scripts declare.
+RECIPE_FLAGS = {field.name for field in fields(LaptopFlags)}
+RECIPE_FLAGS |= {"warp", "frame_codes", "predict_later", "lam_size", "lam_weight_decay", "idm_mask"}
+RECIPE_FLAGS |= {"flow_transitions", "dino_blocks", "standardize_features", "latent_gelu"}
+
+LAPTOP = {"encoder": "patch", "decode_first": True, "history": 8, "crop": True, "cpu_bfloat16": True}
+LAPTOP |= {"batch_size": 64, "lam_updates": 3000, "lam_lr": 2e-3, "decoder_updates": 8000, "num_labels": (20_000,)}
+LAPTOP |= {"policy_scale": 2, "policy_batch_size": 128, "policy_updates": 48_000, "policy_lr": 3e-3}
+LAPTOP |= {"weight_decay": 0.05, "log_every": 500, "checkpoint_minutes": 1}
+LAPTOP |= {"probe_size": 640, "eval_episodes": 20, "eval_envs": 10}
+# Under distractors a policy memorizes the backgrounds, unless it sees only the agent and the floor.
+LAPTOP_DCS: dict[str, Any] = {"crop": True, "policy_mask": True, "pretrain_encoder": True, "censored_loss": True}
+LAPTOP_DCS |= {"clip_steps": 1, "policy_shift": 1, "policy_batch_size": 96, "policy_updates": 9000}
+# Meta-World's actions are velocities, so one frame suffices, and a batch can hold as many episodes as frames.
+LAPTOP_DMW: dict[str, Any] = {"history": 1, "clip_steps": 1, "policy_shift": 3, "policy_batch_size": 32}
+LAPTOP_DMW |= {"policy_scale": 1, "policy_updates": 6000, "num_labels": (2000,)}
+LAPTOP_DMW |= {"eval_episodes": 50, "eval_steps": 200, "eval_envs": 2}
+
+# Stage 1 of LAPO and MaskLAM.
+WARP_LAM: dict[str, Any] = {"warp": True, "frame_codes": True, "predict_later": True, "max_offset": 4, "lam_size": 64}
+WARP_LAM |= {"idm_scale": 1, "fdm_scale": 1, "batch_size": 32, "lam_lr": 3e-3}
+WARP_SUITES = {  # a linear probe reads more from a wide z, but needs more labels than most recordings have
+    "dcs": {"latent_dim": 1024, "probe_size": 2400, "lam_updates": 1800, "batch_size": 64},
+    "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_updates": 2000},
+}
+
+
+def preset(env: str, lam: dict[str, Any], suites: dict[str, Any]) -> dict[str, Any]:
+    """What --laptop changes on a task. lam, suites: a method's own changes, everywhere and by suite."""
+    changes = LAPTOP | lam | {"crop": False}  # outside the Control Suite it would cut off objects
+    if env in TASKS:
+        changes |= (LAPTOP_DMW if is_meta_world(env) else LAPTOP_DCS) | suites.get(TASKS[env].suite, {})
+    return changes
+
+
+def check_networks(lam_size: int | None, frame_codes: bool, batch_size: int) -> None:
+    """UserError if the networks of stage 1 cannot take these sizes."""
+    if lam_size is not None and (lam_size < 8 or lam_size % 8):
+        raise UserError(f"--lam-size {lam_size}: must be a positive multiple of 8")
+    if frame_codes and batch_size < 2:
+        raise UserError(f"--batch-size {batch_size}: the batch norm of --frame-codes needs at least 2")

@@ -1,0 +1,103 @@
+"""The networks of stage 1 with --laptop. To change one, paste its class into your copy of a script."""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+import torch
+import torch.nn.functional as F
+from torch import Tensor, nn
+
+from laptop_recipe.blocks import TRUNKS
+
+CURRENT, NEXT, LATER = slice(0, 3), 3, slice(-3, None)  # of a window, as in the scripts
+
+
+def with_target(window: Tensor, predict_later: bool) -> Tensor:
+    """The windows (B, F, C, H, W) with the FDM's target at NEXT: o_{t+1} as it is, or o_{t+k}, written in place."""
+    if predict_later:
+        window[:, NEXT] = window[:, -1]
+    return window
+
+
+class PatchDecoder(nn.Sequential):
+    """The FDM's decoder with --encoder patch: (B, 64 scale, H/8, W/8) to (B, out_channels, H, W)."""
+
+    def __init__(self, scale: int, out_channels: int) -> None:
+        width = 64 * scale
+        layers = [nn.Conv2d(width, width, 3, padding=1, bias=False), nn.BatchNorm2d(width), nn.ReLU()]
+        layers += [nn.ConvTranspose2d(width, 48 * scale, 2, stride=2), nn.ReLU()]
+        super().__init__(*layers, nn.Conv2d(48 * scale, 16 * out_channels, 1), nn.PixelShuffle(4))
+
+
+class WarpModel(nn.Sequential):
+    """The FDM of --warp: it moves the pixels of the newest frame by a flow, which it computes from z alone."""
+
+    units = 64  # hidden ones, for each step of `scale`
+
+    def __init__(self, scale: int, size: int, latent_dim: int) -> None:
+        shape = (2, size // 4, size // 4)
+        hidden = nn.Linear(latent_dim, self.units * scale)
+        super().__init__(hidden, nn.GELU(), nn.Linear(self.units * scale, math.prod(shape)), nn.Unflatten(1, shape))
+
+    def flow(self, z: Tensor, size: int) -> Tensor:
+        """How far right and down each pixel of the predicted frame has moved, (B, 2, size, size); a frame is 2 wide."""
+        coarse = 0.015 * super().forward(z).float()  # a warp learns only from near the identity
+        return F.interpolate(coarse, size, mode="bilinear")
+
+    def forward(self, frame: Tensor, z: Tensor) -> Tensor:  # type: ignore[override]
+        """A frame (B, C, H, W), or the current stack (B, 3, C, H, W), and z (B, d_z) to the next frame."""
+        if frame.ndim == 5:
+            frame = frame[:, -1]
+            if frame.shape[1] == 4:  # a mask is predicted in [-1/2, 1/2], as colors are
+                frame = torch.cat([frame[:, :3], frame[:, 3:] - 0.5], dim=1)
+        size = frame.shape[-1]
+        # Not F.affine_grid: autocast would round its coordinates by as much as a slow agent moves.
+        centers = (2 * torch.arange(size, device=z.device) + 1) / size - 1
+        sources = torch.stack(torch.meshgrid(centers, centers, indexing="xy")) - self.flow(z, size)
+        return F.grid_sample(frame, sources.movedim(1, -1), padding_mode="border", align_corners=False)
+
+
+def frame_encoder(trunk: nn.Module, scale: int, size: int, code_dim: int) -> nn.Sequential:
+    """Frames (B, C, size, size) to standardized codes (B, code_dim)."""
+    layers = [trunk, nn.Flatten(), nn.ReLU(), nn.Linear(32 * scale * (size // 8) ** 2, 128), nn.BatchNorm1d(128)]
+    return nn.Sequential(*layers, nn.GELU(), nn.Linear(128, code_dim), nn.BatchNorm1d(code_dim, affine=False))
+
+
+def code_mlp(in_dim: int, hidden_dim: int, latent_dim: int) -> nn.Sequential:
+    """A code and the differences of codes (B, in_dim) to z (B, d_z)."""
+    layers = [nn.Linear(in_dim, hidden_dim), nn.BatchNorm1d(hidden_dim), nn.GELU(), nn.Linear(hidden_dim, latent_dim)]
+    return nn.Sequential(*layers, nn.LayerNorm(latent_dim, elementwise_affine=False), nn.GELU())
+
+
+class FrameCodes(nn.Sequential):
+    """The IDM of --frame-codes: windows (B, F, in_channels, H, W) to z (B, d_z)."""
+
+    def __init__(
+        self, in_channels: int, args: Any, size: int, code_dim: int = 32, hidden_dim: int = 256, trunks: dict = TRUNKS
+    ) -> None:
+        trunk, *head = frame_encoder(trunks[args.encoder](in_channels, args.idm_scale), args.idm_scale, size, code_dim)
+        super().__init__(trunk, nn.Sequential(*head), code_mlp(6 * code_dim, hidden_dim, args.latent_dim))
+
+    def forward(self, window: Tensor) -> Tensor:
+        trunk, head, mlp = self
+        frames = window.flatten(0, 1).contiguous(memory_format=torch.channels_last)
+        codes = head(trunk(frames)).unflatten(0, window.shape[:2])
+        changes = torch.cat([codes[:, CURRENT], codes[:, LATER]], dim=1).diff(dim=1)
+        return mlp(torch.cat([codes[:, 2], changes.flatten(1)], dim=1))
+
+
+class CodeHead(nn.Sequential):
+    """LAOM's observation head with --frame-codes: z (B, d_z) and the current codes to the next frame's code."""
+
+    def forward(self, z: Tensor, codes: Tensor) -> Tensor:  # type: ignore[override]
+        return super().forward(torch.cat([z, codes], dim=1))
+
+
+def code_networks(args: Any, size: int, code_dim: int = 32, trunks: dict = TRUNKS) -> tuple[nn.Module, ...]:
+    """LAOM's encoder, action head and observation head with --frame-codes. The first two are MaskLAM's IDM."""
+    encoder = frame_encoder(trunks[args.encoder](3, args.idm_scale), args.idm_scale, size, code_dim)
+    action = code_mlp(6 * code_dim, args.head_dim, args.latent_dim)
+    hidden = nn.Linear(args.latent_dim + 3 * code_dim, args.head_dim)
+    return encoder, action, CodeHead(hidden, nn.GELU(), nn.Linear(args.head_dim, code_dim))

@@ -1,0 +1,142 @@
+"""Stages 2 and 3 with --decode-first: decode the latent actions of all videos, and then clone these actions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
+
+import numpy as np
+import torch
+import torch.nn.functional as F
+from torch import Tensor, nn
+
+from common import evaluation
+from common.data import Batch, Batches, Dataset, normalise
+from common.device import get_device
+from common.run import Run
+from laptop_recipe import cloning
+from laptop_recipe.blocks import TRUNKS, ActionDecoder
+from laptop_recipe.cloning import Latents
+from laptop_recipe.edits import print_networks
+from laptop_recipe.foreground import Foreground
+
+
+class HistoryPolicy(nn.Module):
+    """The policy of --decode-first: it encodes each frame on its own, and an MLP reads the last --history codes.
+
+    box: top, left, height and width of the part of a frame that it sees.
+    """
+
+    def __init__(
+        self,
+        args: Any,
+        box: list[int],
+        action_dim: int,
+        code_dim: int = 64,
+        hidden_dim: int = 256,
+        trunks: dict = TRUNKS,
+        decoder: type = ActionDecoder,
+    ) -> None:
+        super().__init__()
+        self.box, self.history = box, args.history
+        self.foreground = Foreground() if args.policy_mask else None
+        trunk = trunks[args.encoder](4 if self.foreground else 3, args.policy_scale)
+        width, layers = 32 * args.policy_scale * (box[2] // 8) * (box[3] // 8), []
+        if args.pretrain_encoder:
+            width, layers = 128, [nn.Linear(width, 128), nn.BatchNorm1d(128), nn.GELU()]
+        self.encoder = nn.Sequential(trunk, nn.Flatten(), *layers, nn.Linear(width, code_dim), nn.BatchNorm1d(code_dim))
+        first = nn.Linear(args.history * code_dim, hidden_dim)
+        self.mlp = nn.Sequential(first, nn.LayerNorm(hidden_dim), nn.GELU(), decoder(hidden_dim, action_dim))
+
+    def encode(self, frames: Tensor) -> Tensor:
+        """Clips, uint8 (B, F, H, W, 3), to codes (B, F, code_dim)."""
+        top, left, height, width = self.box
+        cropped = frames[:, :, top : top + height, left : left + width]
+        seen = self.foreground(frames, self.box) if self.foreground else normalise(cropped)
+        return self.encoder(seen.flatten(0, 1)).unflatten(0, frames.shape[:2])
+
+    def head(self, codes: Tensor) -> Tensor:
+        """Codes (B, F, code_dim) to the actions (B, F - history + 1, A) at all frames that have a history."""
+        codes = codes.unfold(1, self.history, 1)
+        changes = 3 * codes.diff()  # small beside the codes, but they tell the velocities
+        return self.mlp(torch.cat([codes[..., -1:], changes], dim=-1).flatten(2))
+
+    def forward(self, frames: Tensor) -> Tensor:
+        return self.head(self.encode(frames))
+
+    def act(self, frames: Tensor) -> Tensor:
+        return self(frames)[:, -1]
+
+
+@dataclass
+class DecodeFirst:
+    """The two stages, made of a script's networks and functions. The baselines have no `train_decoder`."""
+
+    policy_class: type[HistoryPolicy]
+    trunks: dict
+    decoder_class: type
+    init: Callable[[nn.Module], None]
+    train: Callable[..., None]
+    train_decoder: Callable[..., None] | None = None
+
+    def policy(self, args: Any, box: list[int], action_dim: int) -> HistoryPolicy:
+        return self.policy_class(args, box, action_dim, trunks=self.trunks, decoder=self.decoder_class)
+
+    def run(self, run: Run, args: Any, model: nn.Module, encode: Callable, fields: list[str], *splits: Dataset) -> None:
+        """Both stages for each label budget that is left, on the train and the test split."""
+        if budgets := run.budgets_left(args):
+            infer = partial(encode, model, args=args)
+            offset = getattr(model, "decoder_offset", 1)
+            latents, held_out = (Latents(infer, split, fields, get_device(args.device), offset) for split in splits)
+            for count in budgets:
+                self.clone_actions(run, args, count, self.decode_videos(run, args, count, latents, held_out), *splits)
+
+    def decode_videos(self, run: Run, args: Any, count: int, latents: Latents, held_out: Latents) -> np.ndarray:
+        """Stage 2: actions for all train frames, by a decoder that learns from `count` labels."""
+        train_set = latents.dataset
+        t = train_set.labelled(count, args.seed)
+        z, actions = latents.around(t), torch.from_numpy(train_set.rows["action"][t])
+        torch.manual_seed(args.seed)
+        decoder = nn.Sequential(nn.BatchNorm1d(z.shape[1]), self.decoder_class(z.shape[1], actions.shape[1]))
+        assert self.train_decoder
+        self.train_decoder(run, args, decoder.apply(self.init).to(latents.device), z, actions)
+        run.once(f"decoder-{count}", lambda: held_out.error(decoder, train_set))
+        return cloning.targets(train_set, t, latents.decode(decoder, train_set.transitions))
+
+    def clone_actions(
+        self, run: Run, args: Any, count: int, actions: np.ndarray, train_set: Dataset, test_set: Dataset
+    ) -> None:
+        """Stage 3: behavior cloning of `actions`, a row for each frame and NaN if none; then rollouts."""
+        device = get_device(args.device)
+        run.once("region", lambda: cloning.region(train_set, args.crop))
+        torch.manual_seed(args.seed)
+        policy = self.policy(args, run.result["region"]["box"], actions.shape[1])
+        policy.apply(self.init).to(device, memory_format=torch.channels_last)  # type: ignore[call-overload]
+        print_networks(policy=policy)
+        if policy.foreground:
+            train_set = policy.foreground.fit(train_set, run.dir / "segmenter.pt", args.policy_updates)
+
+        def loss(network: Callable[[Tensor], Tensor], field: str, batch: Batch) -> dict[str, Tensor]:
+            predicted, is_known = network(batch[field]).float(), ~batch["action"].isnan()
+            action = batch["action"].nan_to_num()
+            if args.censored_loss:
+                errors = (cloning.censor(predicted, action) - action).square()
+            else:
+                errors = F.smooth_l1_loss(predicted, action, reduction="none", beta=0.2)
+            return {"loss": (errors * is_known).sum() / is_known.sum()}
+
+        args = replace(args, batch_size=args.policy_batch_size or args.batch_size)
+        if args.pretrain_encoder:
+            single, nearby = replace(args, history=1), cloning.nearby_actions(train_set, actions)
+            pretrained = self.policy(single, policy.box, nearby.shape[1]).apply(self.init).to(device)
+            pretrained.foreground, pretrained.encoder = policy.foreground, policy.encoder
+            batches: Batches = partial(cloning.clips, train_set, nearby, single, device)
+            self.train(run, args, f"policy-encoder-{count}", pretrained, partial(loss, pretrained, "frames"), batches)
+            batches = cloning.frozen_codes(policy.eval().encode, train_set, actions, args, device)
+            self.train(run, args, f"policy-{count}", policy, partial(loss, policy.head, "codes"), batches)
+        else:
+            batches = partial(cloning.clips, train_set, actions, args, device)
+            self.train(run, args, f"policy-{count}", policy, partial(loss, policy, "frames"), batches)
+        run.evaluate(count, partial(evaluation.rollout, policy.act, test_set, args, device))

@@ -1,0 +1,104 @@
+"""The package as runs depend on it: its losses, its place in a run's identity, and what it prints."""
+
+import dataclasses
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+import preset_runs
+import pytest
+from checkout import ROOT
+from research import edit, python
+
+import masklam
+from common import evaluation, pictures
+from common.cli import UserError, read_json
+from common.data import Dataset
+from common.run import read_metrics
+from laptop_recipe import flags
+from trained.inference import TrainedRun
+from trained.loading import saved_package
+
+GOLDEN = Path(__file__).with_name("golden_losses.json")  # as a304826 computes them
+
+
+@pytest.fixture(autouse=True)
+def workspace(data_dir, folder, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(evaluation, "probe", lambda *args, **kwargs: {})
+    monkeypatch.setattr(pictures, "held_out", lambda *args: None)
+    Path("data").symlink_to(data_dir)
+    Path("raft.pth").symlink_to(folder / "raft.pth")
+
+
+@pytest.mark.parametrize("case", read_json(GOLDEN))
+def test_golden_losses(case, double_precision, monkeypatch):
+    monkeypatch.setattr(Dataset, "load", lambda self, name, load=Dataset.load: load(self, name).astype(float))
+    preset_runs.run(*case.split(":"))
+    losses = [line["loss"] for line in read_metrics(next(Path("runs").rglob("seed1")))]
+    assert losses == pytest.approx(read_json(GOLDEN)[case], rel=1e-5)
+
+
+def test_copies_inherit_no_new_field():
+    """It would take the place of a user's own field of that name."""
+    assert [len(dataclasses.fields(each)) for each in (flags.RunFlags, flags.LaptopFlags)] == [13, 12]
+
+
+def test_an_edit_of_the_package_is_other_code(monkeypatch):
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    shutil.copytree(ROOT / "laptop_recipe", "laptop_recipe", ignore=shutil.ignore_patterns("__pycache__"))
+    edit("laptop_recipe/networks.py", "return mlp(", "return 0 * mlp(")
+    command = "lapo.py --env planted --laptop --stages lam --lam-updates 1 --variant x"
+    with saved_package(Path(), ["laptop_recipe/networks.py"]):
+        python(command)
+    with pytest.raises(UserError, match=r"laptop_recipe/networks\.py was edited"):
+        python(command)
+    assert not TrainedRun("runs/lapo/planted/x/seed1").latent_actions(np.ones((2, 32, 32, 3), np.uint8)).any()
+
+
+def test_a_run_lists_its_networks(capsys):
+    preset_runs.run("masklam", "laptop", "push", "--no-frame-codes")
+    output = capsys.readouterr().out
+    assert re.findall(r"  (\w+: \w+ of \S+),", output) == [
+        "idm: InverseModel of masklam.py",
+        "fdm: WarpModel of laptop_recipe/networks.py",
+        "policy: HistoryPolicy of laptop_recipe/policy.py",
+    ]
+    assert f"networks.py, {9 * 64 + 65 * 2 * 8 * 8:,} parameters" in output and "your" not in output
+
+
+def test_help_has_every_flag_in_its_group(capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "100")
+    with pytest.raises(SystemExit):
+        python("masklam.py --laptop --help")
+    page = capsys.readouterr().out
+    _, _, first, *_, last = page.split("options")
+    assert all(f" {flag}" in first for flag in ("--env", "--mask-source", "--quick", "--laptop"))
+    assert "--warp" in last and "frames that the policy sees (default: 8)" in last
+    assert all(f" --{name.replace('_', '-')}" in page for name in vars(masklam.Args()))
+
+
+@pytest.mark.slow
+def test_the_papers_networks_load_no_segmentation():
+    program = "import sys, preset_runs; preset_runs.run('masklam', 'paper', 'push')"
+    program += "; sys.exit('segmentation' in sys.modules)"
+    paths = f"{ROOT}:{ROOT}/tests/helpers"
+    subprocess.run([sys.executable, "-c", program], env=os.environ | {"PYTHONPATH": paths}, check=True)
+
+
+@pytest.mark.parametrize("preset", ["--laptop", "--quick"])
+def test_without_actions_a_run_says_why_it_ends(preset, capsys):
+    np.savez("clips.npz", frames=np.ones((40, 16, 16, 3), np.uint8).cumsum(0, np.uint8), episode=np.arange(40) // 10)
+    python("import_data.py arrays clips.npz --action none --name d --size 16 --data-dir own --workers 1")
+    command = f"lapo.py --env d --data-dir own {preset} --lam-updates 1 --policy-updates 1 --batch-size 4"
+    python(f"{command} --stages lam")
+    assert "needs actions" not in capsys.readouterr().out
+    for is_finished in (False, True):
+        python(command)
+        output = capsys.readouterr().out
+        assert "a policy needs actions" in output and ("is finished" in output) == is_finished
+    assert any(Path("runs").rglob("policy.pt")) == (preset == "--quick")
