@@ -33,7 +33,6 @@ from sklearn.decomposition import PCA
 from sklearn.kernel_approximation import Nystroem
 from sklearn.model_selection import GroupKFold
 
-from common import pictures
 from common.arguments import convert_paths
 from common.cli import UserError, atomic_path, read_json, start_script, write_json
 from common.data import Dataset, open_split
@@ -41,7 +40,8 @@ from common.device import get_device
 from common.evaluation import outputs
 from common.intervals import mean_interval
 from extras import action_columns, action_offset, aligned, borrowed, coverage, labels, learned_code, pose
-from extras.labels import FOLDS, choose_labelled, nmse, snap
+from extras.action_figure import draw_actions
+from extras.labels import FOLDS, USELESS, choose_labelled, nmse, snap
 from importers.actions.exports import escaped
 from importers.dataset.export import export
 from trained.control import dataset_meta
@@ -57,7 +57,6 @@ SMOOTHING = 4  # steps: errors that last about this long count fully, and faster
 FAST_WEIGHT = 0.3
 RBF_WEIGHT = 0.3  # beside the linear kernel, which extrapolates to motions that no labelled episode has
 
-USELESS = 0.9  # an error of this share of the mean action's is no better than it
 FAR = 1.5  # a recording's distance from the labelled poses, relative to that in the cross-validation
 
 CODE_DIM = 48
@@ -216,29 +215,6 @@ def column_error(column: action_columns.Column, guess: np.ndarray, true: np.ndar
         turn = column.high - column.low
         error = (error + turn / 2) % turn - turn / 2
     return float(np.sqrt(np.square(error).mean()))
-
-
-def draw_actions(path: Path, train_set: Dataset, t: np.ndarray, predicted: np.ndarray) -> None:
-    """Draws true against cross-validated actions over time, for the first labelled episodes."""
-    episode = train_set.episode_of(t)
-    shown = episode <= np.unique(episode)[:3].max()
-    columns = action_columns.from_meta(train_set.meta)
-    true, inferred = (action_columns.decode(columns, each[shown]) for each in (train_set.rows["action"][t], predicted))
-    wide = 1 + (len(columns) - 1) // 8
-    high = -(-len(columns) // wide)
-    figure, axes = pictures.plt.subplots(high, wide, figsize=(8 + 2 * wide, 0.8 + 1.3 * high), squeeze=False)
-    for axis in axes.flat[len(columns) :]:
-        axis.set_visible(False)
-    for axis, name in zip(axes.flat, true):
-        axis.plot(true[name], color="black", label="true")
-        axis.plot(inferred[name], color="tab:orange", label="inferred")
-        for start in np.flatnonzero(np.diff(episode[shown])):
-            axis.axvline(start + 0.5, color="gray", linestyle=":")
-        axis.set_title(name, fontsize="small")
-    axes[0, 0].legend(fontsize="small")
-    figure.supxlabel("labelled transitions that the fit did not see; dotted: a new episode")
-    figure.tight_layout()
-    pictures.save(figure, path)
 
 
 def cross_validation_folds(train_set: Dataset, labelled: np.ndarray) -> tuple[np.ndarray, list[np.ndarray]]:

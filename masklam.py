@@ -42,6 +42,7 @@ from common.run import Run, read_metrics, seed_update
 from common.tasks import is_meta_world
 from laptop_recipe import cloning, flags
 from laptop_recipe.blocks import Patches
+from laptop_recipe.columns import report_columns
 from laptop_recipe.edits import describe_networks
 from laptop_recipe.help_page import help_in_groups
 from laptop_recipe.policy import DecodeFirst, HistoryPolicy
@@ -458,6 +459,7 @@ def train_lam(run: Run, args: Args, model: nn.Module, batches: Batches, train_se
     """Stage 1: a latent action model, from video alone; and how well a linear probe reads the true actions from it."""
     device = next(model.parameters()).device
     latents = partial(encode, model, args=args)
+    by_column = partial(report_columns, run, model, latents, FIELDS, train_set, test_set, 10 * args.probe_size)
 
     def draw() -> None:
         pictures.held_out(run.dir / "world_model.png", partial(world_model, model, args=args), test_set, FIELDS, device)
@@ -474,9 +476,9 @@ def train_lam(run: Run, args: Args, model: nn.Module, batches: Batches, train_se
     model.eval()
     draw()  # of an untrained model: so that an error in it shows now, not after training
     with evaluation.calibrated(model, latents, train_set, FIELDS):
-        run.once("untrained", probe)
+        run.once("untrained", lambda: by_column("untrained", probe()))
     train(run, args, "lam", model, partial(lam_loss, model, args=args), batches, interim_probe)
-    run.once("trained", probe)
+    run.once("trained", lambda: by_column("trained", probe()))
     draw()
 
 

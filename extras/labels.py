@@ -24,6 +24,7 @@ from extras import action_columns
 
 TRUE = "true"  # the name of the dataset's own actions
 FOLDS = 5
+USELESS = 0.9  # an error of this share of the mean action's is no better than it
 
 
 def files(dataset: Dataset, name: str) -> list[Path]:

@@ -7,5 +7,6 @@ cloning.py        the batches of these stages
 foreground.py     the policy's input with --policy-mask
 blocks.py         the paper's building blocks, for callers that have none
 edits.py          what a run says about its networks, and about edits that it does not use
+columns.py        what a run on recordings says about each action column
 help_page.py      --help in groups
 """
