@@ -11,7 +11,6 @@ from common.data import Dataset
 from extras import action_columns
 
 
-@pictures.plt.rc_context({"text.parse_math": False})  # names and categories may hold dollar signs
 def draw_actions(
     path: Path, train_set: Dataset, t: np.ndarray, predicted: np.ndarray, titles: dict[str, str] | None = None
 ) -> None:
@@ -30,7 +29,7 @@ def draw_actions(
         axis.plot(inferred[name], color="tab:orange", label="inferred")
         for start in np.flatnonzero(np.diff(episode[shown])):
             axis.axvline(start + 0.5, color="gray", linestyle=":")
-        axis.set_title((titles or {}).get(name, name), fontsize="small")
+        axis.set_title((titles or {}).get(name, name), fontsize="small", parse_math=False)
     axes[0, 0].legend(fontsize="small")
     figure.supxlabel(
         "labelled transitions that the fit did not see" + "; dotted: a new episode" * (len(set(episode)) > 1)
