@@ -1,4 +1,4 @@
-"""Films the shipped LAPO and MaskLAM on held-out backgrounds: their policies, and what each latent action encodes.
+"""Films the shipped LAPO and MaskLAM on held-out backgrounds: their policies, and the flow that each decodes from z.
 
 python -m benchmarks.cheetahs
 """
@@ -24,7 +24,7 @@ from trained.loading import find_run
 
 RUNS = {"LAPO": "lapo-cheetah", "MaskLAM": "masklam-cheetah"}
 ZOOM = 4
-FULL_COLOR = 0.85  # quantile of the speeds in a row of the video
+FULL_COLOR = 1.5  # pixels of motion, for both methods
 
 
 @dataclass
@@ -37,14 +37,13 @@ class Args:
 
 @torch.no_grad()
 def what_z_holds(run: TrainedRun, frames: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """The pixels that the loss counts, and the motion that z gives them: each uint8 (T - 1, H, W, 3)."""
+    """The pixels that the loss counts, and the motion that z gives all pixels: each uint8 (T - 1, H, W, 3)."""
     masks = run.masks(frames) if run.needs_masks else np.ones(frames.shape[:3], bool)
     z, counted = torch.from_numpy(run.latent_actions(frames, masks)), masks[1:, ..., None]
-    flow = run.model.fdm.flow(z, run.image_size) * torch.from_numpy(masks[1:, None])  # type: ignore[union-attr,operator]
-    speed = flow.norm(dim=1, keepdim=True)
-    if speed.any():  # else a few fast pixels would leave all others pale
-        flow /= (speed / float(np.quantile(speed[speed > 0], FULL_COLOR))).clamp(min=1)
-    colors = (255 * (flow_colors(flow) + 0.5)).round().byte().movedim(1, -1).numpy()
+    flow = run.model.fdm.flow(z, run.image_size) * run.image_size / 2  # type: ignore[union-attr,operator]
+    flow /= flow.norm(dim=1, keepdim=True).clamp(min=FULL_COLOR)
+    unit = torch.full_like(flow[:1], 0.5**0.5)  # `flow_colors` scales by the fastest pixel that it gets
+    colors = (255 * (flow_colors(torch.cat([unit, flow]))[1:] + 0.5)).round().byte().movedim(1, -1).numpy()
     return np.where(counted, frames[1:], 255), colors
 
 
@@ -66,7 +65,7 @@ def film(title: str, name: str, episode: int, args: Args) -> tuple[np.ndarray, f
     panels = [
         panel(frames[1:][shown], titles),
         panel(counted[shown], ["pixels in its loss"] * len(titles)),
-        panel(motion[shown], ["their motion, from z"] * len(titles)),
+        panel(motion[shown], ["flow decoded from z"] * len(titles)),
     ]
     return np.concatenate(panels, axis=2), returns[-1]
 

@@ -64,7 +64,7 @@ def test_todays_scripts_still_fit_their_weights():
 
         counted, motion = cheetahs.what_z_holds(run, frames)
         shows_background = [(each[~masks[1:]] < 250).any() for each in (counted, motion)]
-        assert shows_background == [name == "lapo-cheetah"] * 2
+        assert shows_background == [name == "lapo-cheetah", True]  # no mask hides either flow
 
 
 @pytest.mark.slow
