@@ -1,27 +1,31 @@
-"""The paper's claims as comparisons of the runs of reproduce.py --laptop, and their verdicts. See docs/reproduce.md."""
+"""The paper's claims as comparisons of the runs of reproduce.py --laptop, and their verdicts. See docs/results.md."""
 
 from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, get_args
 
 import numpy as np
 import pandas as pd
 from scipy import stats
 
+from common.intervals import mean_interval
 from common.tasks import TASKS
 from reports.overnight import BUDGETS, CLEAN, ONE_PER_SUITE, SWEPT, UNMASKED_IDM, suite_of
 from reports.page import escape_markdown, escape_table
 from reports.paper import DCS, DMW
 from reports.runs import DISTILLED, RECIPE, settings_of
 
-Verdict = Literal["holds", "does not hold", "undecided"]
+Verdict = Literal["not tested", "not reproduced at this scale", "undecided", "reproduced"]  # the first one wins
 MATCHES = 1.2  # an NMSE matches another one up to this ratio
 SCORE_MARGIN = 0.05  # and a score up to this difference, relative to the expert
-LEGEND = f"""Ours is the geometric mean over tasks of a ratio of NMSE, or the mean of a difference of scores, with its
-95% interval. A claim holds if each interval lies on the side of its bound that the claim needs, and does not hold if
-one lies on the other side. To match is to have at most {MATCHES} times the NMSE.
+MIN_TASKS = 3  # for an interval over tasks
+OWN_SEGMENTER = [*DCS, "push"]  # the plan's other tasks reuse that of push, which does not test SAM on them
+LEGEND = f"""Ours is the geometric mean over tasks of a ratio of NMSE, or the mean of a difference of scores. Each 95%
+interval says what it covers. A claim is reproduced if all its intervals meet their bounds, not reproduced at this
+scale if one lies beyond, not tested if a comparison has no runs, and otherwise undecided. We count up to {MATCHES}
+times the NMSE as a match.
 """
 
 
@@ -71,6 +75,7 @@ def policies(text: str, ours: int, other: int, bound: float) -> Comparison:
 
 FULL, NO_LOSS_MASK, INPUT_MASK = ablation(), ablation("--no-loss-mask"), ablation("--input-mask")
 NO_CHANNEL, ONE_STEP = ablation("--no-mask-channel"), ablation("--max-offset 1")
+OCCLUDED = ablation("--occlusion 0.75"), ablation("--occlusion 0.75 --no-loss-mask")
 CLAIMS = [
     Claim(
         "MaskLAM has the lowest NMSE of the label-free methods",
@@ -85,7 +90,7 @@ CLAIMS = [
     Claim(
         "SAM's masks are as good as the simulator's",
         "0.233 against 0.206, and 0.090 against 0.088",
-        [Comparison("SAM / GT", SAM, GT, DCS + DMW, MATCHES)],
+        [Comparison("distilled for the task / GT", SAM, GT, OWN_SEGMENTER, MATCHES)],
     ),
     Claim(
         "Without distractors, masking costs nothing",
@@ -114,15 +119,16 @@ CLAIMS = [
         ],
     ),
     Claim(
-        "The error stays flat up to 75% occlusion",
-        "nearly flat",
+        "The masked loss keeps the error flat up to 75% occlusion",
+        "nearly flat; without it the error more than doubles",
         [
             Comparison(f"{share:.0%} / none", Runs(f"masklam.py --occlusion {share}"), GT, SWEPT["dcs"], MATCHES)
             for share in (0.25, 0.5, 0.75)
-        ],
+        ]
+        + [Comparison("with / without it at 75%", *OCCLUDED, SWEPT["dcs"])],
     ),
     Claim(
-        "Masks that are 3 pixels too large or small still beat the rivals",
+        "Masks that are 3 pixels too large or small still beat the baselines",
         "below all three from -3 to 3 pixels",
         [
             Comparison(f"{pixels:+} pixels / {name}", Runs(f"masklam.py --mask-dilation {pixels}"), rival, SWEPT["dmw"])
@@ -139,7 +145,14 @@ CLAIMS = [
             Comparison("k = 1 / no loss mask", ONE_STEP, NO_LOSS_MASK, ONE_PER_SUITE),
         ],
     ),
-    Claim("The mask channel helps", "a smaller gain", [Comparison("with / without", FULL, NO_CHANNEL, ONE_PER_SUITE)]),
+    Claim(
+        "The mask channel helps on the Control Suite, and slightly hurts on Meta-World",
+        "smaller effects",
+        [
+            Comparison("with / without", FULL, NO_CHANNEL, [env for env in ONE_PER_SUITE if env in DCS]),
+            Comparison("without / with", NO_CHANNEL, FULL, [env for env in ONE_PER_SUITE if env in DMW]),
+        ],
+    ),
     Claim("A multi-step IDM helps", "a smaller gain", [Comparison("with / k = 1", FULL, ONE_STEP, ONE_PER_SUITE)]),
     Claim(
         "Input masking ties with loss masking",
@@ -162,7 +175,7 @@ def select(runs: pd.DataFrame, wanted: Runs, env: str) -> pd.DataFrame:
 
 def seed_margin(runs: pd.DataFrame) -> float:
     """Half the 95% interval of one run's log NMSE, pooled over all that have several seeds; NaN if none has."""
-    cells = np.log(runs.nmse).groupby([runs.flags_given.map(sorted).map(str), runs.env, runs.render])
+    cells = np.log(runs.nmse).groupby([runs.script, runs.flags_given.map(sorted).map(str), runs.env, runs.render])
     freedom = (cells.count() - 1).clip(lower=0)
     if not freedom.sum():
         return math.nan
@@ -185,28 +198,57 @@ def measure(runs: pd.DataFrame, wanted: Runs, env: str) -> Estimate | None:
 
 
 def judge(runs: pd.DataFrame, comparison: Comparison) -> tuple[str, Verdict]:
-    """A comparison's figure, and its verdict."""
+    """A comparison's figure, and its verdict.
+
+    A score's interval is over episodes. That of NMSE is over the comparison's own seeds if all its runs are repeated,
+    and else over its tasks, if there are enough.
+    """
+    cells = [select(runs, side, env) for env in comparison.envs for side in (comparison.ours, comparison.other)]
+    is_repeated = all(cell.nmse.count() > 1 for cell in cells)
+    runs = pd.concat(cells)
+    runs["seed_margin"] = seed_margin(runs) if is_repeated else math.nan
     pairs = [(measure(runs, comparison.ours, env), measure(runs, comparison.other, env)) for env in comparison.envs]
     found = [(ours, other) for ours, other in pairs if ours and other]
     if not found:
-        return "not run", "undecided"
-    mean = sum(ours.value - other.value for ours, other in found) / len(found)
+        return "not run", "not tested"
+    differences = [ours.value - other.value for ours, other in found]
+    mean = np.mean(differences)
     margin = math.hypot(*(side.margin for pair in found for side in pair)) / len(found)
-    interval = np.array([mean - margin, mean, mean + margin])
     is_score = comparison.ours.budget is not None
+    covered = "episodes" if is_score else "seeds"
+    if math.isnan(margin) and len(found) >= MIN_TASKS:
+        margin, covered = np.ptp(mean_interval(differences) or []) / 2, "tasks"
+    interval = np.array([mean - margin, mean, mean + margin])
     low, middle, high = interval if is_score else np.exp(interval)
-    figure = f"{middle:.2f} ({'no spread' if math.isnan(margin) else f'{low:.2f} to {high:.2f}'})"
+    figure = f"{middle:.2f}" + ("" if math.isnan(margin) else f" ({low:.2f} to {high:.2f} over {covered})")
     if len(found) < len(pairs):
         return f"{figure} on {len(found)} of {len(pairs)} tasks", "undecided"
-    if high < comparison.bound:
-        return figure, "does not hold" if is_score else "holds"
-    if low > comparison.bound:
-        return figure, "holds" if is_score else "does not hold"
+    if high < comparison.bound or low > comparison.bound:
+        return figure, "reproduced" if (low > comparison.bound) == is_score else "not reproduced at this scale"
     return figure, "undecided"
 
 
+def suite_row(runs: pd.DataFrame, claim: Claim, suite: str, envs: list[str]) -> dict[str, str] | None:
+    """A claim on the tasks of one suite; None if it has none of them."""
+    within = [replace(each, envs=[env for env in each.envs if env in envs]) for each in claim.comparisons]
+    if not (comparisons := [each for each in within if each.envs]):
+        return None
+    figures, verdicts = zip(*(judge(runs, comparison) for comparison in comparisons))
+    ours = [
+        f"{each.text} {'<' if each.ours.budget is None else '>'} {each.bound:g}: {figure}"
+        for each, figure in zip(comparisons, figures)
+    ]
+    return {
+        "claim": claim.text,
+        "the paper": claim.paper,
+        "tasks": suite if comparisons[0].envs == envs else ", ".join(comparisons[0].envs),
+        "ours": "not run" if set(figures) == {"not run"} else "; ".join(ours),
+        "verdict": min(verdicts, key=get_args(Verdict).index),
+    }
+
+
 def table(runs: pd.DataFrame) -> pd.DataFrame:
-    """A row for each claim, from the rows of `read_runs`.
+    """A row for each claim and suite, from the rows of `read_runs`.
 
     A run matches no comparison if it has a further flag that not all have, or other code or data than most.
     """
@@ -214,21 +256,13 @@ def table(runs: pd.DataFrame) -> pd.DataFrame:
     ignored = shared | {"laptop", "dead", "collapsed"}  # a method that fails is a result
     notes = [{note for note in notes if not note.startswith("labels=")} - ignored for notes in runs.notes]
     runs = runs.assign(flags_given=[settings | more for settings, more in zip(runs.settings, notes)])
-    runs["seed_margin"] = runs.script.map({script: seed_margin(group) for script, group in runs.groupby("script")})
-    runs = runs[["script", "flags_given", "env", "render", "nmse", "seed_margin", "policies"]]
-    rows = []
-    for claim in CLAIMS:
-        figures, verdicts = zip(*(judge(runs, comparison) for comparison in claim.comparisons))
-        verdict = next(each for each in ("does not hold", "undecided", "holds") if each in verdicts)
-        ours = [
-            f"{each.text} {'<' if each.ours.budget is None else '>'} {each.bound:g}: {figure}"
-            for each, figure in zip(claim.comparisons, figures)
-        ]
-        ours = ["not run"] if set(figures) == {"not run"} else ours
-        rows.append({"claim": claim.text, "the paper": claim.paper, "ours": "; ".join(ours), "verdict": verdict})
-    return pd.DataFrame(rows)
+    runs = runs[["script", "flags_given", "env", "render", "nmse", "policies"]]
+    suites = {"Control Suite": DCS, "Meta-World": DMW}
+    return pd.DataFrame(filter(None, (suite_row(runs, claim, *suite) for claim in CLAIMS for suite in suites.items())))
 
 
 def markdown(runs: pd.DataFrame) -> str:
     """`table` in Markdown."""
-    return escape_table(table(runs), escape_markdown).to_markdown(index=False)
+    rows = table(runs)
+    rows.loc[rows.claim.duplicated(), ["claim", "the paper"]] = ""
+    return escape_table(rows, escape_markdown).to_markdown(index=False)

@@ -22,7 +22,7 @@ SEGMENTER = ROOT / "pretrained" / "metaworld-segmenter.pt"
 ONE_PER_SUITE = ["cheetah-run", "push"]
 CLEAN = ["cheetah-run", "hopper-hop", "reach", "door-open"]
 SWEPT = {"dcs": ["cheetah-run", "hopper-hop"], "dmw": ["push", "door-open"]}
-REPEATED = ["cheetah-run", "door-open"]  # they have three seeds in the main table, which give the claims their spread
+REPEATED = ["cheetah-run", "door-open"]  # they have three seeds in the main table
 BUDGETS = {"dcs": (2000, 5000, 20_000), "dmw": (250, 750, 2000)}
 # With --idm-mask the IDM sees no background, whatever the loss, so what tests the loss or the mask channel is without.
 UNMASKED_IDM = "--no-idm-mask"
@@ -82,7 +82,7 @@ def dataset_flags(env: str, needs_clean: bool) -> list[str]:
 
 
 def mask_flags(env: str) -> list[str]:
-    """Of make_masks.py. Meta-World's tasks have one robot, so they share the shipped student of SAM."""
+    """Of make_masks.py. Meta-World's tasks have one robot, so they share the shipped distilled segmenter."""
     return ["--student", os.path.relpath(SEGMENTER)] if is_meta_world(env) else ["--distill"]
 
 

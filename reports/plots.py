@@ -106,7 +106,7 @@ def against_paper(runs: pd.DataFrame, path: Path) -> bool:
         axis.set(xscale="log", yscale="log", xlim=limits, ylim=limits, aspect="equal", title=title)
         axis.set(xlabel="the paper's NMSE", ylabel="our NMSE")
         for ticks in (axis.xaxis, axis.yaxis):
-            ticks.set_major_locator(pictures.plt.LogLocator(subs=(1, 2, 5)))
+            ticks.set_major_locator(pictures.plt.LogLocator(subs=(1, 3) if limits[1] > 50 * limits[0] else (1, 2, 5)))
             ticks.set_major_formatter("{x:g}")
             ticks.set_minor_formatter("")
     figure.legend(*axes[0].get_legend_handles_labels(), loc="outside lower center", ncols=4, frameon=False)

@@ -86,8 +86,8 @@ def test_from_nothing_to_a_claims_figure_at_a_tiny_size(tmp_path, monkeypatch, c
     )
     runs = read_runs(overnight.RUNS_DIR)
     nmse = runs.set_index("script").nmse
-    figure = f"{nmse['masklam'] / nmse['lapo']:.2f} (no spread) on 1 of 14 tasks"
-    assert claims.table(runs).ours[0].startswith(f"MaskLAM@SAM / LAPO < 1: {figure}")
+    figure = f"{nmse['masklam'] / nmse['lapo']:.2f} on 1 of 10 tasks"
+    assert claims.table(runs).ours[1].startswith(f"MaskLAM@SAM / LAPO < 1: {figure}")
 
 
 @pytest.mark.parametrize(

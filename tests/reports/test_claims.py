@@ -6,6 +6,7 @@ import json
 import shlex
 
 import numpy as np
+import pandas as pd
 import pytest
 import tyro
 
@@ -20,6 +21,7 @@ from reports.runs import read_runs
 NMSE = {"masklam": 0.1, "laom_labels": 0.1, "lapo": 0.4, "laof": 0.5, "lapo_slots": 0.6}
 ABLATED = {"no-loss-mask": 3, "no-mask-channel": 1.5, "max-offset=1": 1.5}  # factors of the NMSE
 SEED_FACTORS = {1: 1, 2: 0.98, 3: 1 / 0.98}
+REFUTED = "not reproduced at this scale"
 
 
 @functools.cache
@@ -31,7 +33,7 @@ def parse(script, suite, *flags):
 
 
 def write_result(folder, command):
-    """Writes what a command's run would, if the paper were right about everything."""
+    """Writes what a command's run would, with the effects that the paper has on the Control Suite."""
     script, _, env, _, seed, *flags = [word for word in shlex.split(command)[1:] if word != "-m"]
     args, variant = parse(script.removesuffix(".py"), TASKS[env].suite, *flags)
     script = script.removesuffix(".py").removeprefix("baselines.")
@@ -67,65 +69,75 @@ def recorded(runs_dir):
 
 @pytest.fixture
 def runs(recorded):
-    return recorded.copy()
+    """Three seeds of every run."""
+    first = recorded[recorded.seed == 1]
+    seeds = [first.assign(seed=seed, nmse=first.nmse * factor) for seed, factor in SEED_FACTORS.items()]
+    return pd.concat(seeds, ignore_index=True)
 
 
-def row(runs, words, monkeypatch):
-    """The row of the one claim that has these words."""
+def row(runs, words, monkeypatch, suite=0):
+    """A suite's row of the one claim that has these words."""
     (claim,) = (claim for claim in claims.CLAIMS if words in claim.text)
     with monkeypatch.context() as patch:
         patch.setattr(claims, "CLAIMS", [claim])
-        return claims.table(runs).iloc[0]
+        return claims.table(runs).iloc[suite]
 
 
 def having(runs, word):
     return runs.folder.map(lambda folder: word in folder.parent.name)
 
 
-def test_the_plan_has_the_runs_of_every_claim(runs):
+def test_each_suite_gets_its_own_verdict(runs):
     table = claims.table(runs)
-    assert set(table.verdict) == {"holds"}
-    assert "MaskLAM@SAM / LAPO < 1: 0.25 (0.25 to 0.25); MaskLAM@SAM / LAOF < 1: 0.20 (" in table.ours[0]
+    others = table[table.verdict != "reproduced"]
+    assert others.verdict.tolist() == ["not tested", REFUTED]
+    assert "occlusion" in others.claim.iloc[0] and others.ours.iloc[1].startswith("without / with < 1: 1.50")
+    assert table.tasks[:2].tolist() == ["Control Suite", "Meta-World"]
 
 
 @pytest.mark.parametrize(
-    ("factor", "verdict"), [(1.15, "holds"), (1.19, "undecided"), (1.21, "undecided"), (1.25, "does not hold")]
+    ("factor", "verdict"), [(1.15, "reproduced"), (1.19, "undecided"), (1.21, "undecided"), (1.25, REFUTED)]
 )
 def test_a_verdict_needs_the_whole_interval_on_one_side(runs, factor, verdict, monkeypatch):
     runs.loc[runs.distilled, "nmse"] *= factor
     assert row(runs, "SAM's masks", monkeypatch).verdict == verdict
 
 
-def test_the_interval_follows_from_the_seeds(runs, monkeypatch):
-    # MaskLAM has four cells of three seeds, so 8 degrees of freedom; a ratio on two tasks has four single runs.
-    margin = 2.306 * -np.log(0.98) * np.sqrt(4) / 2
+def test_an_interval_comes_from_the_comparisons_own_seeds(runs, recorded, monkeypatch):
+    margin = 2.776 * -np.log(0.98) * np.sqrt(2 / 3)  # two cells of three seeds have 4 degrees of freedom
     assert row(runs, "mask channel", monkeypatch).ours.endswith(
-        f"0.67 ({np.exp(-margin) / 1.5:.2f} to {np.exp(margin) / 1.5:.2f})"
+        f"0.67 ({np.exp(-margin) / 1.5:.2f} to {np.exp(margin) / 1.5:.2f} over seeds)"
     )
-    single = row(runs[runs.seed == 1], "mask channel", monkeypatch)
-    assert single.verdict == "undecided" and single.ours.endswith("0.67 (no spread)")
+    single = row(recorded[(recorded.seed == 1) | ~having(recorded, "no-idm-mask")], "mask channel", monkeypatch)
+    assert single.verdict == "undecided" and single.ours.endswith(": 0.67")
+
+
+def test_single_seeds_of_a_whole_suite_get_an_interval_over_tasks(runs, monkeypatch):
+    runs.loc[runs.distilled & (runs.env == "walker-run"), "nmse"] /= np.e  # log ratios of 0, -1, 0 and 0
+    low, high = np.exp([-0.25 - 3.182 / 4, -0.25 + 3.182 / 4])
+    single = row(runs[runs.seed == 1], "LAOM-Labels", monkeypatch)
+    assert single.verdict == "undecided" and single.ours.endswith(f"0.78 ({low:.2f} to {high:.2f} over tasks)")
 
 
 @pytest.mark.parametrize("factor", [0.5, 2])
 def test_a_tie_fails_in_both_directions(runs, factor, monkeypatch):
     runs.loc[having(runs, "input-mask"), "nmse"] *= factor
-    assert row(runs, "Input masking", monkeypatch).verdict == "does not hold"
+    assert row(runs, "Input masking", monkeypatch).verdict == REFUTED
 
 
-def test_one_failed_comparison_decides_even_if_others_are_missing(runs, monkeypatch):
-    runs = runs[runs.script != "laof"].copy()
-    missing = row(runs, "lowest NMSE", monkeypatch)
-    assert missing.verdict == "undecided" and "LAOF < 1: not run" in missing.ours
+def test_one_failed_comparison_decides_unless_another_never_ran(runs, monkeypatch):
     runs.loc[runs.script == "lapo", "nmse"] /= 10
-    assert row(runs, "lowest NMSE", monkeypatch).verdict == "does not hold"
+    assert row(runs, "lowest NMSE", monkeypatch).verdict == REFUTED
+    missing = row(runs[runs.script != "laof"], "lowest NMSE", monkeypatch)
+    assert missing.verdict == "not tested" and "LAOF < 1: not run" in missing.ours
 
 
 def test_some_of_the_tasks_decide_nothing(runs, monkeypatch):
-    some = row(runs[runs.env != "reach"], "SAM's masks", monkeypatch)
-    assert some.verdict == "undecided" and some.ours.endswith("on 13 of 14 tasks")
+    some = row(runs[runs.env != "reach"], "LAOM-Labels", monkeypatch, suite=1)
+    assert some.verdict == "undecided" and some.ours.endswith("on 9 of 10 tasks")
 
 
-@pytest.mark.parametrize(("factor", "verdict"), [(1, "holds"), (2, "undecided"), (3, "does not hold")])
+@pytest.mark.parametrize(("factor", "verdict"), [(1, "reproduced"), (2, "undecided"), (3, REFUTED)])
 def test_higher_scores_are_better(runs, factor, verdict, monkeypatch):
     def scaled(run):
         names = ("return", "success_rate") if run.script == "lapo" else ()
@@ -136,7 +148,7 @@ def test_higher_scores_are_better(runs, factor, verdict, monkeypatch):
 
 
 def test_other_flags_do_not_count_but_a_collapse_does(runs, monkeypatch):
-    for note, verdict in (("lam-updates=5", "undecided"), ("collapsed", "holds")):
+    for note, verdict in (("lam-updates=5", "not tested"), ("collapsed", "reproduced")):
         notes = [[*run.notes, note] if run.script == "laof" else run.notes for run in runs.itertuples()]
         assert row(runs.assign(notes=notes), "lowest NMSE", monkeypatch).verdict == verdict
 
@@ -152,7 +164,7 @@ def test_the_page_opens_with_the_claims_and_has_every_sweep(runs_dir, tmp_path, 
     monkeypatch.setattr(make_figures.pictures, "save", lambda figure, _: make_figures.pictures.plt.close(figure))
     make_figures.main(make_figures.Args(out=tmp_path, env=[], laptop=True))
     page = (tmp_path / "laptop" / "index.md").read_text()
-    assert page.split("## ")[1].startswith("The paper's claims") and page.count("| holds") == len(claims.CLAIMS)
+    assert page.split("## ")[1].startswith("The paper's claims") and all(claim.text in page for claim in claims.CLAIMS)
     for name in ("latent-dim", "occlusion", "mask-dilation", "ablations"):
         assert f"({name}.png)" in page
     assert "/10 tasks" not in (tmp_path / "laptop" / "nmse-dmw-distractors.tex").read_text()

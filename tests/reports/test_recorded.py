@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 from collections import Counter
+from typing import get_args
 
 import h5py
 import pandas as pd
@@ -34,9 +35,11 @@ def write_run(runs_dir, script, nmse, renders=("distractor",)):
     (folder / "metrics.jsonl").touch()
 
 
-def test_the_manuals_first_tables_are_the_records():
-    expected = cells("\n".join(table(recorded.read()) for table in (claims.markdown, suite_means, label_budgets)))
-    assert cells((ROOT / "docs/results.md").read_text())[: len(expected)] == expected
+@pytest.mark.parametrize("table", [claims.markdown, suite_means, label_budgets])
+def test_the_manuals_tables_are_the_records(table):
+    expected = cells(table(recorded.read()))
+    rows = cells((ROOT / "docs/results.md").read_text())
+    assert rows[rows.index(expected[0]) :][: len(expected)] == expected
 
 
 def test_a_suites_mean_weighs_tasks_alike_and_needs_all_of_them(tmp_path):
@@ -50,11 +53,9 @@ def test_a_suites_mean_weighs_tasks_alike_and_needs_all_of_them(tmp_path):
 
 
 def test_the_readmes_verdicts_are_the_records():
-    table = claims.table(recorded.read())
-    decided = table[table.verdict != "undecided"]
-    rows = {row[1]: row[-2] for row in cells((ROOT / "README.md").read_text()) if row[1] in set(table.claim)}
-    assert len(decided) and rows.items() >= dict(zip(decided.claim, decided.verdict)).items()
-    assert rows.items() <= dict(zip(table.claim, table.verdict)).items()
+    counts = Counter(claims.table(recorded.read()).verdict)
+    for verdict in get_args(claims.Verdict):
+        assert re.search(rf"\b{counts[verdict]} {verdict}", (ROOT / "README.md").read_text())
 
 
 def test_a_new_method_stands_beside_the_main_table_alone(tmp_path):
@@ -150,9 +151,11 @@ def test_each_label_budget_has_its_score_and_the_error_of_its_own_actions(tmp_pa
 
 
 def test_the_readmes_figures_are_the_records():
-    figures = claims.table(recorded.read()).set_index("claim").ours
-    quoted = {row[1]: row[2].rpartition(": ")[2] for row in cells((ROOT / "README.md").read_text()) if len(row) == 5}
-    assert [claim for claim, ours in figures.items() if quoted[claim] not in ours] == []
+    runs = recorded.read()
+    *_, means = cells(suite_means(runs))
+    (narrow,) = runs.nmse[(runs.env == "cheetah-run") & (runs.settings == frozenset({"latent-dim=256"}))]
+    quoted = [row[2] for row in cells((ROOT / "README.md").read_text()) if "NMSE" in row[1]]
+    assert quoted == [means[2], means[5], f"{narrow:.3f}"]
 
 
 def test_the_record_has_each_run_of_the_plan_once_and_the_manual_has_their_time():
@@ -171,5 +174,6 @@ def test_the_record_has_each_run_of_the_plan_once_and_the_manual_has_their_time(
             settings.add("=".join(["num-labels", *map(str, budgets)]))
         found.append((run.script, frozenset(settings)))
     assert Counter(found) == Counter(planned)
-    total = f"{len(runs)} runs took {runs.core_minutes.sum() / 60:.1f} core-hours"
+    epyc, xeon = pd.DataFrame(read_json(recorded.RECORD)["runs"]).groupby("machine").core_minutes.sum() / 60
+    total = f"{len(runs)} runs took {xeon:.1f} core-hours on a 2 GHz Xeon and {epyc:.1f} on an AMD EPYC"
     assert total in (ROOT / "docs/results.md").read_text()
