@@ -55,8 +55,8 @@ from pathlib import Path
 from torchvision.models import optical_flow
 
 from common.cli import UserError
-from common.frame_cache import share_frames
 from common.masks import resize, unpack_masks
+from laptop_recipe.frame_cache import share_frames
 from laptop_recipe.laof_networks import FlowMLP, FrameCodes, WarpModel
 
 # --- end method ---
@@ -247,7 +247,7 @@ def orthogonal_init(module: nn.Module) -> None:
             nn.init.zeros_(module.bias)
 
 
-# A window holds the frames t-2, t-1, t (the paper's o_t), then t+1, then t+k-2, t+k-1, t+k (its o_{t+k}).
+# A window holds the frames t-2, t-1, t (the paper's o_t), the target t+1, and t+k-2, t+k-1, t+k (its o_{t+k}).
 # If k is always 1, it ends at t+1, so that LATER is t-1, t, t+1.
 CURRENT, NEXT, LATER = slice(0, 3), 3, slice(-3, None)
 
@@ -321,13 +321,6 @@ class UNet(nn.Module):
         return torch.tanh(self.head(torch.cat([x, *image], dim=1)).float()) / 2  # in bfloat16 it would be 1 too soon
 
 
-class InverseModel(Encoder):
-    """The IDM: the frames t and t+1 of windows (B, F, 3, H, W), or both as one stack of channels, to z (B, d_z)."""
-
-    def forward(self, x: Tensor) -> Tensor:
-        return super().forward(x[:, 2:4].flatten(1, 2) if x.ndim == 5 else x)
-
-
 class LatentActionModel(nn.Module):
     """IDM, world model and flow decoder on windows of frames (B, F, 3, H, W)."""
 
@@ -339,14 +332,14 @@ class LatentActionModel(nn.Module):
         if args.frame_codes:
             self.idm = FrameCodes(args, size, trunks=TRUNKS)
         else:
-            self.idm = InverseModel(2 * 3, args.idm_scale, size, args.latent_dim, args.encoder)
+            self.idm = Encoder(2 * 3, args.idm_scale, size, args.latent_dim, args.encoder)
         shape = args.world_model_width, size, args.latent_dim
         self.world_model = WarpModel(*shape) if args.warp else UNet(3, *shape)
         self.flow_decoder = FlowMLP(*shape) if args.warp else UNet(0, *shape)
 
     def infer(self, window: Tensor) -> Tensor:
         """The latent action (B, d_z) between the frames o_t and o_{t+1}."""
-        return self.idm(window)
+        return self.idm(window[:, :4] if isinstance(self.idm, FrameCodes) else window[:, 2:4].flatten(1, 2))
 
 
 def load_raft(args: Args) -> nn.Module:

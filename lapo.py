@@ -48,7 +48,7 @@ from laptop_recipe.policy import DecodeFirst, HistoryPolicy
 
 # isort: split
 # --- method: imports ---
-from laptop_recipe.networks import FrameCodes, PatchDecoder, WarpModel, with_target
+from laptop_recipe.networks import FrameCodes, PatchDecoder, WarpModel, newest_frame, whole_window, with_target
 
 # --- end method ---
 
@@ -104,14 +104,15 @@ class MethodArgs:
     """channel multiplier of the IDM's encoder"""
     fdm_scale: int = 6
     """channel multiplier of the FDM's encoder and decoder"""
+    # Flags marked "added" are not in the paper.
     warp: bool = field(default=False, kw_only=True)
-    """ours: the FDM predicts a flow from z and warps the current frame, instead of painting the next one"""
+    """added: the FDM predicts a flow from z and warps the current frame, instead of painting the next one"""
     frame_codes: bool = field(default=False, kw_only=True)
-    """ours: the IDM encodes each frame on its own, and an MLP reads the codes and their differences"""
+    """added: the IDM encodes each frame on its own, and an MLP reads the codes and their differences"""
     predict_later: bool = field(default=False, kw_only=True)
-    """ours: the FDM predicts o_{t+k} instead of o_{t+1}; action decoders read z at k = --max-offset"""
+    """added: the FDM predicts o_{t+k} instead of o_{t+1}; action decoders read z at k = --max-offset"""
     lam_size: int | None = field(default=None, kw_only=True)
-    """ours: the IDM and FDM see larger frames averaged down to so many pixels, a multiple of 8"""
+    """added: the IDM and FDM see larger frames averaged down to so many pixels, a multiple of 8"""
     max_offset: int = field(default=1, kw_only=True)
     """largest k of the frame o_{t+k} that the IDM sees during training"""
 
@@ -140,8 +141,8 @@ QUICK = {"idm_scale": 1, "fdm_scale": 1, "policy_scale": 1, "batch_size": 32, "l
 QUICK |= {"policy_updates": 300, "policy_lr": 1e-3, "decoder_updates": 2000, "num_labels": (5000,), "probe_size": 1000}
 QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
-LAPTOP_LAM = flags.WARP_LAM
-LAPTOP_SUITES = flags.WARP_SUITES
+LAPTOP_LAM = dict(flags.WARP_LAM)
+LAPTOP_SUITES = copy.deepcopy(flags.WARP_SUITES)
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
@@ -214,22 +215,12 @@ def orthogonal_init(module: nn.Module) -> None:
             nn.init.zeros_(module.bias)
 
 
-# A window holds the frames t-2, t-1, t (the paper's o_t), then t+1, then t+k-2, t+k-1, t+k (its o_{t+k}).
+# A window holds the frames t-2, t-1, t (the paper's o_t), the target t+1, and t+k-2, t+k-1, t+k (its o_{t+k}).
 # If k is always 1, it ends at t+1, so that LATER is t-1, t, t+1.
 CURRENT, NEXT, LATER = slice(0, 3), 3, slice(-3, None)
 
 
 # --- method: networks ---
-class InverseModel(Encoder):
-    """The IDM: o_t and o_{t+k} of windows (B, F, channels, H, W), or both as one stack of channels, to z (B, d_z)."""
-
-    def __init__(self, channels: int, args: Args, size: int) -> None:
-        super().__init__(2 * 3 * channels, args.idm_scale, size, args.latent_dim, args.encoder)
-
-    def forward(self, x: Tensor) -> Tensor:
-        return super().forward(torch.cat([x[:, CURRENT], x[:, LATER]], dim=1).flatten(1, 2) if x.ndim == 5 else x)
-
-
 class FrameDecoder(nn.Sequential):
     """IMPALA's trunk in reverse: (B, 64 scale, H/8, W/8) to (B, out_channels, H, W)."""
 
@@ -241,7 +232,7 @@ class FrameDecoder(nn.Sequential):
 
 
 class ForwardModel(nn.Module):
-    """The FDM: o_t (B, 3, in_channels / 3, H, W) and z (B, d_z) to the next frame (B, 3, H, W) in [-1/2, 1/2]."""
+    """The FDM: o_t (B, in_channels, H, W) and z (B, d_z) to the next frame (B, 3, H, W) in [-1/2, 1/2]."""
 
     def __init__(self, in_channels: int, scale: int, size: int, latent_dim: int, trunk: str = "impala") -> None:
         super().__init__()
@@ -251,8 +242,18 @@ class ForwardModel(nn.Module):
         self.decoder = (PatchDecoder if trunk == "patch" else FrameDecoder)(scale, 3)
 
     def forward(self, current: Tensor, z: Tensor) -> Tensor:
-        x = torch.cat([self.trunk(current.flatten(1, -3)), self.action(z).unflatten(1, self.shape)], dim=1)
+        x = torch.cat([self.trunk(current), self.action(z).unflatten(1, self.shape)], dim=1)
         return torch.tanh(self.decoder(x).float()) / 2  # in bfloat16 it would be 1 too soon
+
+
+def both_stacks(window: Tensor) -> Tensor:
+    """What the IDM sees of windows (B, F, C, H, W): o_t and o_{t+k}, (B, 6 C, H, W)."""
+    return torch.cat([window[:, CURRENT], window[:, LATER]], dim=1).flatten(1, 2)
+
+
+def current_stack(window: Tensor) -> Tensor:
+    """What the FDM sees of them: o_t, (B, 3 C, H, W)."""
+    return window[:, CURRENT].flatten(1, 2)
 
 
 class LatentActionModel(nn.Module):
@@ -263,18 +264,25 @@ class LatentActionModel(nn.Module):
         self.args = args
         self.decoder_offset = args.max_offset if args.predict_later else 1  # k of the z that action decoders read
         size = min(size, args.lam_size or size)
-        idm = partial(FrameCodes, trunks=TRUNKS) if args.frame_codes else InverseModel
-        self.idm = idm(3, args, size)
-        shape = args.fdm_scale, size, args.latent_dim
-        self.fdm = WarpModel(*shape) if args.warp else ForwardModel(3 * 3, *shape, args.encoder)
+        if args.frame_codes:  # --laptop
+            self.idm, self.idm_input = FrameCodes(3, args, size, trunks=TRUNKS), whole_window
+        else:
+            self.idm = Encoder(2 * 3 * 3, args.idm_scale, size, args.latent_dim, args.encoder)
+            self.idm_input = both_stacks
+        sizes = args.fdm_scale, size, args.latent_dim
+        if args.warp:  # --laptop
+            self.fdm, self.fdm_input = WarpModel(*sizes), newest_frame
+        else:
+            self.fdm = ForwardModel(3 * 3, *sizes, args.encoder)
+            self.fdm_input = current_stack
 
     def infer(self, window: Tensor) -> Tensor:
         """The latent action (B, d_z) between the current stack and the one that ends k frames later."""
-        return self.idm(window)
+        return self.idm(self.idm_input(window))
 
     def predict(self, window: Tensor, z: Tensor) -> Tensor:
         """The next frame (B, 3, H, W) after the current stack."""
-        return self.fdm(window[:, CURRENT], z)
+        return self.fdm(self.fdm_input(window), z)
 
 
 # --- end method ---

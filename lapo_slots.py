@@ -61,8 +61,8 @@ from sklearn.pipeline import make_pipeline
 
 from common.cli import UserError
 from common.dino_weights import pretrained_vit
-from common.frame_cache import cache_frames, share_frames
 from common.masks import unpack_masks
+from laptop_recipe.frame_cache import cache_frames, share_frames
 
 # --- end method ---
 
@@ -276,7 +276,7 @@ def orthogonal_init(module: nn.Module) -> None:
             nn.init.zeros_(module.bias)
 
 
-# A window holds the frames t-2, t-1, t (the paper's o_t), then t+1, then t+k-2, t+k-1, t+k (its o_{t+k}).
+# A window holds the frames t-2, t-1, t (the paper's o_t), the target t+1, and t+k-2, t+k-1, t+k (its o_{t+k}).
 # If k is always 1, it ends at t+1, so that LATER is t-1, t, t+1.
 CURRENT, NEXT, LATER = slice(0, 3), 3, slice(-3, None)
 

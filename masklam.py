@@ -50,7 +50,7 @@ from laptop_recipe.policy import DecodeFirst, HistoryPolicy
 # isort: split
 # --- method: imports ---
 from common.masks import dilate, occlusion, resize, unpack_masks
-from laptop_recipe.networks import FrameCodes, PatchDecoder, WarpModel, with_target
+from laptop_recipe.networks import FrameCodes, PatchDecoder, WarpModel, newest_frame, whole_window, with_target
 
 # --- end method ---
 
@@ -106,20 +106,21 @@ class MethodArgs:
     """channel multiplier of the IDM's encoder"""
     fdm_scale: int = 6
     """channel multiplier of the FDM's encoder and decoder"""
+    # Flags marked "added" are not in the paper.
     warp: bool = field(default=False, kw_only=True)
-    """ours: the FDM predicts a flow from z and warps the current frame, instead of painting the next one"""
+    """added: the FDM predicts a flow from z and warps the current frame, instead of painting the next one"""
     frame_codes: bool = field(default=False, kw_only=True)
-    """ours: the IDM encodes each frame on its own, and an MLP reads the codes and their differences"""
+    """added: the IDM encodes each frame on its own, and an MLP reads the codes and their differences"""
     predict_later: bool = field(default=False, kw_only=True)
-    """ours: the FDM predicts o_{t+k} instead of o_{t+1}; action decoders read z at k = --max-offset"""
+    """added: the FDM predicts o_{t+k} instead of o_{t+1}; action decoders read z at k = --max-offset"""
     lam_size: int | None = field(default=None, kw_only=True)
-    """ours: the IDM and FDM see larger frames averaged down to so many pixels, a multiple of 8"""
+    """added: the IDM and FDM see larger frames averaged down to so many pixels, a multiple of 8"""
     loss_mask: bool = True
     """count only the agent's pixels of the next frame; --no-loss-mask counts all of them"""
     mask_channel: bool = True
     """give IDM and FDM the mask as a fourth channel of every frame"""
     idm_mask: bool = field(default=False, kw_only=True)
-    """ours: with --mask-channel, multiply the IDM's input by it: a shallow encoder is slow to learn that product"""
+    """added: with --mask-channel, multiply the IDM's input by it: a shallow encoder is slow to learn that product"""
     input_mask: bool = False
     """gray out all but the agent in inputs and target; implies --no-loss-mask --no-mask-channel"""
     max_offset: int = 10
@@ -127,11 +128,11 @@ class MethodArgs:
     mask_norm: Literal["sample", "batch"] = "sample"
     """divide the masked error by the mask's pixels of each sample (the paper's equation 3), or of the whole batch"""
     predict_mask: float = 0.0
-    """ours: weight of predicting the next mask too; the masked error teaches the agent's colors, hardly its shape"""
+    """added: weight of predicting the next mask too; the masked error teaches the agent's colors, hardly its shape"""
     fdm_reduction: int = 1
-    """ours: the FDM sees and predicts frames reduced by this factor; 2 halves the time, for sizes like 64 and 128"""
+    """added: the FDM sees and predicts frames reduced by this factor; 2 halves the time, for sizes like 64 and 128"""
     latent_tanh: bool = False
-    """ours: normalize z and take its tanh: a linear map reads more from it"""
+    """added: normalize z and take its tanh: a linear map reads more from it"""
     mask_dilation: int = 0
     """grow (above 0) or shrink (below 0) the masks by that many pixels, with a square element"""
     occlusion: float = 0.0
@@ -165,7 +166,7 @@ QUICK |= {"policy_updates": 300, "policy_lr": 1e-3, "decoder_updates": 2000, "nu
 QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = flags.WARP_LAM | {"idm_mask": True}
-LAPTOP_SUITES = flags.WARP_SUITES
+LAPTOP_SUITES = copy.deepcopy(flags.WARP_SUITES)
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
@@ -238,22 +239,12 @@ def orthogonal_init(module: nn.Module) -> None:
             nn.init.zeros_(module.bias)
 
 
-# A window holds the frames t-2, t-1, t (the paper's o_t), then t+1, then t+k-2, t+k-1, t+k (its o_{t+k}).
+# A window holds the frames t-2, t-1, t (the paper's o_t), the target t+1, and t+k-2, t+k-1, t+k (its o_{t+k}).
 # If k is always 1, it ends at t+1, so that LATER is t-1, t, t+1.
 CURRENT, NEXT, LATER = slice(0, 3), 3, slice(-3, None)
 
 
 # --- method: networks ---
-class InverseModel(Encoder):
-    """The IDM: o_t and o_{t+k} of windows (B, F, channels, H, W), or both as one stack of channels, to z (B, d_z)."""
-
-    def __init__(self, channels: int, args: Args, size: int) -> None:
-        super().__init__(2 * 3 * channels, args.idm_scale, size, args.latent_dim, args.encoder)
-
-    def forward(self, x: Tensor) -> Tensor:
-        return super().forward(torch.cat([x[:, CURRENT], x[:, LATER]], dim=1).flatten(1, 2) if x.ndim == 5 else x)
-
-
 class FrameDecoder(nn.Sequential):
     """IMPALA's trunk in reverse: (B, 64 scale, H/8, W/8) to (B, out_channels, H, W)."""
 
@@ -265,25 +256,31 @@ class FrameDecoder(nn.Sequential):
 
 
 class ForwardModel(nn.Module):
-    """The FDM: o_t (B, 3, in_channels / 3, H, W) and z (B, d_z) to the next frame (B, 3, H, W) in [-1/2, 1/2]."""
+    """The FDM: o_t (B, in_channels, H, W) and z (B, d_z) to the next frame (B, 3, H, W) in [-1/2, 1/2]."""
 
     def __init__(
         self, in_channels: int, scale: int, size: int, latent_dim: int, out_channels: int, trunk: str = "impala"
     ) -> None:
         super().__init__()
         self.trunk = TRUNKS[trunk](in_channels, scale)
-        self.size = size
         self.shape = (32 * scale, size // 8, size // 8)
         self.action = nn.Linear(latent_dim, math.prod(self.shape))
         self.decoder = (PatchDecoder if trunk == "patch" else FrameDecoder)(scale, out_channels)
 
     def forward(self, current: Tensor, z: Tensor) -> Tensor:
-        x = current.flatten(1, -3)
-        if (reduction := x.shape[-1] // self.size) > 1:  # --fdm-reduction
-            x = F.avg_pool2d(x, reduction)
-        x = torch.cat([self.trunk(x), self.action(z).unflatten(1, self.shape)], dim=1)
-        frame = torch.tanh(self.decoder(x).float()) / 2  # in bfloat16 it would be 1 too soon
-        return F.interpolate(frame, current.shape[-1])
+        x = torch.cat([self.trunk(current), self.action(z).unflatten(1, self.shape)], dim=1)
+        return torch.tanh(self.decoder(x).float()) / 2  # in bfloat16 it would be 1 too soon
+
+
+def both_stacks(window: Tensor) -> Tensor:
+    """What the IDM sees of windows (B, F, C, H, W): o_t and o_{t+k}, (B, 6 C, H, W)."""
+    return torch.cat([window[:, CURRENT], window[:, LATER]], dim=1).flatten(1, 2)
+
+
+def current_stack(window: Tensor, channels: int, reduction: int) -> Tensor:
+    """What the FDM sees of them: o_t, (B, 3 C, H, W)."""
+    current = window[:, CURRENT, :channels].flatten(1, 2)
+    return F.avg_pool2d(current, reduction) if reduction > 1 else current
 
 
 class LatentActionModel(nn.Module):
@@ -295,24 +292,29 @@ class LatentActionModel(nn.Module):
         self.channels = 4 if args.mask_channel else 3  # that the networks see
         self.decoder_offset = args.max_offset if args.predict_later else 1  # k of the z that action decoders read
         size = min(size, args.lam_size or size)
-        idm = partial(FrameCodes, trunks=TRUNKS) if args.frame_codes else InverseModel
-        self.idm = idm(self.channels, args, size)
-        shape = args.fdm_scale, size // args.fdm_reduction, args.latent_dim
-        outputs = 4 if args.predict_mask else 3
-        self.fdm = WarpModel(*shape) if args.warp else ForwardModel(3 * self.channels, *shape, outputs, args.encoder)
-        self.fdm_channels = outputs if args.warp else self.channels  # a warp gets only what it moves
+        if args.frame_codes:  # --laptop
+            self.idm, self.idm_input = FrameCodes(self.channels, args, size, trunks=TRUNKS), whole_window
+        else:
+            self.idm = Encoder(2 * 3 * self.channels, args.idm_scale, size, args.latent_dim, args.encoder)
+            self.idm_input = both_stacks
+        sizes = args.fdm_scale, size // args.fdm_reduction, args.latent_dim
+        if args.warp:  # --laptop
+            self.fdm, self.fdm_input = WarpModel(*sizes), partial(newest_frame, with_mask=bool(args.predict_mask))
+        else:
+            self.fdm = ForwardModel(3 * self.channels, *sizes, 4 if args.predict_mask else 3, args.encoder)
+            self.fdm_input = partial(current_stack, channels=self.channels, reduction=args.fdm_reduction)
 
     def infer(self, window: Tensor) -> Tensor:
         """The latent action (B, d_z) between the current stack and the one that ends k frames later."""
         seen = window[:, :, : self.channels]
         if self.args.idm_mask and self.args.mask_channel:
             seen = seen * window[:, :, 3:]
-        z = self.idm(seen)
+        z = self.idm(self.idm_input(seen))
         return F.layer_norm(z, z.shape[1:]).tanh() if self.args.latent_tanh else z
 
     def predict(self, window: Tensor, z: Tensor) -> Tensor:
         """The next frame (B, 3, H, W) after the current stack; with --predict-mask its mask too, (B, 4, H, W)."""
-        return self.fdm(window[:, CURRENT, : self.fdm_channels], z)
+        return F.interpolate(self.fdm(self.fdm_input(window), z), window.shape[-1])
 
 
 # --- end method ---
@@ -357,7 +359,7 @@ def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Te
     prediction, predicted_mask = model.predict(window, z).float().tensor_split([3], dim=1)
     target, mask = window[:, NEXT].split([3, 1], dim=1)
     loss = masked_error(prediction, target, mask, args.mask_norm) if args.loss_mask else F.mse_loss(prediction, target)
-    if args.predict_mask:  # ours: cross-entropy; the predicted mask is in [-1/2, 1/2], as colors are
+    if args.predict_mask:  # added: cross-entropy; the predicted mask is in [-1/2, 1/2], as colors are
         likelihood = torch.where(mask > 0.5, 0.5 + predicted_mask, 0.5 - predicted_mask)
         loss = loss - args.predict_mask * likelihood.clamp(min=1e-6).log().mean()
     return {"loss": loss, "empty_masks": 1 - mask.amax((1, 2, 3)).mean()}

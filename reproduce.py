@@ -31,7 +31,7 @@ from common.arguments import PRESETS, convert_paths, with_switches
 from common.cli import UserError, read_json, start_script
 from common.data import Dataset
 from common.installation import python_command, require_extra
-from common.missing_data import preset_of
+from common.missing_data import FALLBACK, preset_of
 from common.system import cpu_count
 from common.tasks import TASKS
 from reports import overnight, recorded
@@ -268,6 +268,8 @@ def warn_of_other_data(args: Args, env: str, steps: list[str], further: list[str
     if (preset := preset_of(args.data_dir / env)) not in (None, wanted):
         folders = ["--data-dir", str(args.data_dir / wanted), "--runs-dir", str(args.runs_dir / wanted)]
         remedy = f"for the {wanted} dataset: {python_command('reproduce.py', *sys.argv[1:], *folders)}"
+        if wanted == "paper" and (args.data_dir / env / FALLBACK).exists():
+            raise UserError(f"{args.data_dir / env} is a --laptop dataset, and runs on it take that preset; {remedy}")
         print(f"warning: the runs will use {args.data_dir / env}, a --{preset} dataset; {remedy}", file=sys.stderr)
     for script, step in zip(DATA_SCRIPTS, (f"data_{env}_", f"masks_{env}_")):
         words, _ = flags_for(script, scripts_of(args), further)

@@ -10,7 +10,6 @@ import functools
 import heapq
 import math
 import re
-import zlib
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
@@ -18,7 +17,6 @@ from pathlib import Path
 
 import av
 import numpy as np
-from av.video.reformatter import VideoReformatter
 from PIL import Image, ImageOps, ImageSequence
 
 from common.cli import UserError
@@ -27,7 +25,6 @@ IMAGES = {".jpg", ".jpeg", ".png", ".bmp", ".webp"}
 VIDEOS = {".mp4", ".avi", ".mov", ".mkv", ".webm", ".gif"}
 OTHER_IMAGES = {".tif", ".tiff", ".ppm", ".pgm"}  # next to IMAGES, these are usually depth maps
 OTHER_VIDEOS = {".m4v", ".mpg", ".mpeg", ".ts", ".mts", ".m2ts", ".flv", ".wmv", ".ogv", ".3gp"}  # for imports only
-HDR_TRANSFERS = {16: "PQ", 18: "HLG"}  # by their numbers in ITU-T H.273
 MAX_REORDER = 16  # frames by which H.264 and HEVC may store a frame out of display order
 SAME_TIME = 0.002  # seconds; files round the times of their frames, to milliseconds for example
 
@@ -102,24 +99,6 @@ def as_rgb(image: Image.Image, deep: bool = False) -> np.ndarray:
     return np.asarray(image.convert("RGB"))
 
 
-def read_mask(path: Path) -> np.ndarray:
-    """bool (H, W) wherever the image is not black. `importers.masks` also reads all other kinds of masks."""
-    with naming(path), Image.open(path) as file:
-        image = ImageOps.exif_transpose(file)
-        values = np.asarray(image.convert("RGB") if image.mode in ("P", "RGBA") else image)
-        return values.any(axis=2) if values.ndim == 3 else values > 0
-
-
-def open_masks(path: Path) -> tuple[int, Callable[[int], np.ndarray]]:
-    """The masks of a clip, in a folder of images or a .npy file (T, H, W): how many, and a function that reads one."""
-    if path.is_dir():
-        images = image_files(path)
-        return len(images), lambda number: read_mask(images[number])
-    with naming(path):
-        masks = np.load(path, mmap_mode="r")
-    return len(masks), lambda number: masks[number] > 0.5
-
-
 def flipped(picture: np.ndarray, flip: str | None) -> np.ndarray:
     """A frame or a mask, mirrored: flip is none, vertical, horizontal or both."""
     return np.flip(picture, {"none": (), "vertical": 0, "horizontal": 1, "both": (0, 1)}[flip or "none"])
@@ -153,7 +132,7 @@ def tiled(top: np.ndarray, bottom: np.ndarray, size: int, how: str) -> np.ndarra
 
 
 def frames(clip: Path, times: Iterable[float] | None = None) -> Iterator[np.ndarray]:
-    """Frames of a clip while it is decoded, uint8 (H, W, 3): all, or those at `times` (see `frame_times`)."""
+    """Frames of a clip while it is decoded, uint8 (H, W, 3): all, or those at `times` in seconds."""
     if times is None:
         yield from (read() for _, read in decode(clip))
         return
@@ -166,53 +145,6 @@ def frames(clip: Path, times: Iterable[float] | None = None) -> Iterator[np.ndar
         if seconds > wanted + SAME_TIME:
             raise UserError(f"{clip} has no frame at {wanted:.3f} seconds; copy it again, or save it as mp4")
         yield read()
-
-
-def distinct_frames(video: Path, times: np.ndarray, strict: bool = False, deep: bool = False) -> Iterator[np.ndarray]:
-    """The frames at ascending `times`. Unlike `frames` it repeats none, however close their times are.
-
-    strict: also refuse frames whose damage the decoder has concealed.
-    deep: gray of more than 8 bits comes as uint16 (H, W).
-    """
-    decoded = decode_video(video, times[0])
-    reformatter = VideoReformatter()  # setting one up takes longer than converting a small frame
-    for wanted in times:
-        seconds, frame = next((moment for moment in decoded if moment[0] > wanted - 1e-6), (math.inf, None))
-        if frame is None or seconds > wanted + SAME_TIME or (strict and frame.is_corrupt):
-            raise UserError(f"{video} has no intact frame at {wanted:.3f} seconds; copy it again, or save it as mp4")
-        is_deep = deep and re.fullmatch(r"gray(9|1\d)[lb]e", frame.format.name)
-        pixels = reformatter.reformat(frame, format="gray16le" if is_deep else "rgb24").to_ndarray()
-        yield np.rot90(pixels, frame.rotation // 90)
-
-
-def hdr_format(video: Path) -> str | None:
-    """The name of a video's transfer function, if it is one of high dynamic range."""
-    with open_video(video) as (_, stream):
-        return HDR_TRANSFERS.get(stream.codec_context.color_trc)
-
-
-def frame_times(clip: Path) -> np.ndarray:
-    """When each frame is shown, float64 (N,) in seconds, without decoding a video; in folders the images' numbers."""
-    if clip.is_dir() or clip.suffix.lower() == ".gif":
-        return np.array([seconds for seconds, _ in decode(clip)])
-    return frame_checksums(clip)[0]
-
-
-def frame_checksums(video: Path) -> tuple[np.ndarray, np.ndarray]:
-    """The `frame_times` of a video, and a checksum of each frame as it is stored, uint32 (N,)."""
-
-    def stamp_of(packet: av.Packet) -> tuple[float, int]:
-        if packet.pts is None:
-            raise ValueError("its frames have no timestamps; convert it to mp4")
-        return float(packet.pts * stream.time_base), zlib.crc32(packet)
-
-    with open_video(video) as (container, stream):
-        packets = (packet for packet in container.demux(stream) if packet.size and not packet.is_discard)
-        stamps = np.fromiter(map(stamp_of, packets), [("time", np.float64), ("checksum", np.uint32)])
-        if not len(stamps):
-            raise ValueError("it has no frames")
-        stamps.sort()
-        return stamps["time"].copy(), stamps["checksum"].copy()
 
 
 def decode(clip: Path, start: float = 0) -> Iterator[tuple[float, Callable[[], np.ndarray]]]:

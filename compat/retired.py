@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import resource
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pandas as pd
+from PIL import Image, ImageOps
 
 from common.data import Dataset
+from common.media import image_files, naming
 from importers.actions import action_kinds, load_actions
 from importers.dataset.adding import START, Meta, Rows, rows_between
 from importers.masks.mask_import import open_shard, packed
@@ -90,3 +93,21 @@ def held_recordings(meta: Meta, listing: Rows, end: dict[str, int], settings: Me
 def history_of(run_args: dict[str, Any]) -> int:
     """The --history of a run. `common.evaluation.history_of` asks the policy instead."""
     return run_args.get("history", 3)
+
+
+def read_mask(path: Path) -> np.ndarray:
+    """bool (H, W) wherever the image is not black. `importers.masks` also reads all other kinds of masks."""
+    with naming(path), Image.open(path) as file:
+        image = ImageOps.exif_transpose(file)
+        values = np.asarray(image.convert("RGB") if image.mode in ("P", "RGBA") else image)
+        return values.any(axis=2) if values.ndim == 3 else values > 0
+
+
+def open_masks(path: Path) -> tuple[int, Callable[[int], np.ndarray]]:
+    """The masks of a clip, in a folder of images or a .npy file (T, H, W): how many, and a function that reads one."""
+    if path.is_dir():
+        images = image_files(path)
+        return len(images), lambda number: read_mask(images[number])
+    with naming(path):
+        masks = np.load(path, mmap_mode="r")
+    return len(masks), lambda number: masks[number] > 0.5

@@ -24,6 +24,7 @@ from importers.actions import action_kinds, is_damaged
 from importers.actions.choice import CHOOSE
 from importers.actions.clock import Log
 from importers.actions.merging import merge_actions, merge_in_time
+from importers.files import video_index
 from importers.masks import Masks
 
 SPLITS = ("train", "test")
@@ -170,14 +171,14 @@ class Recording:
 
 
 def decoded(recording: Recording, deep: bool = False) -> Iterator[np.ndarray]:
-    """Its frames at their own resolution, uint8 (H, W, 3). deep: see `media.distinct_frames`."""
+    """Its frames at their own resolution, uint8 (H, W, 3). deep: see `video_index.distinct_frames`."""
     if recording.read_frames:
         return recording.read_frames(recording.frames)
     if recording.clip.is_dir():
         return media.frames(recording.clip, recording.frames)
     if recording.clip.suffix.lower() == ".gif":
         return media.frames(recording.clip, recording.times)
-    return media.distinct_frames(recording.clip, recording.times, recording.skip_if_broken, deep)
+    return video_index.distinct_frames(recording.clip, recording.times, recording.skip_if_broken, deep)
 
 
 def frames_of(recording: Recording, numbers: np.ndarray) -> Iterator[np.ndarray]:

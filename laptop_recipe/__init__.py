@@ -5,6 +5,7 @@ networks.py       its networks of stage 1; laof_networks.py has LAOF's
 policy.py         its policy, and stages 2 and 3 with --decode-first
 cloning.py        the batches of these stages
 foreground.py     the policy's input with --policy-mask
+frame_cache.py    a frozen network's outputs, computed once for LAOF and LAPO-Slots
 blocks.py         the paper's building blocks, for callers that have none
 edits.py          what a run says about its networks, and about edits that it does not use
 columns.py        what a run on recordings says about each action column

@@ -1,12 +1,13 @@
 """What a run says first: which networks it built, and which of a user's edits it does not use.
 
-The script is read, not traced, so the warning precedes all stages. A piece of it (a definition, a branch, a flag's
-declaration) counts as edited if no release had it.
+The script is read, not traced, so the warning precedes all stages. A piece of it (a definition, a branch, a
+setting) counts as edited if no release had it.
 """
 
 from __future__ import annotations
 
 import ast
+import contextlib
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,9 +19,12 @@ from torch import nn
 from common.arguments import PRESETS, given_fields
 from common.run import FREE, releases
 from common.run.own_modules import parse
-from common.run.pieces import DEFINITIONS, branches, piece_digest, pieces
-from common.run.saved_script import flags_of
-from laptop_recipe.flags import RECIPE_FLAGS
+from common.run.pieces import DEFINITIONS, branches, piece_digest, pieces, settings
+from laptop_recipe.flags import RECIPE_FLAGS, LaptopFlags, RunFlags
+
+# What a script assigns in any case, and the flag with which that has no effect.
+REPLACED_BY = {"policy": "decode_first", "decoder": "decode_first", "(CURRENT, NEXT, LATER)": "frame_codes"}
+REPLACED_BY |= {"lam_epochs": "lam_updates", "policy_epochs": "policy_updates"}
 
 
 def print_networks(**networks: nn.Module) -> None:
@@ -51,7 +55,7 @@ def reachable(tree: ast.Module, flags: dict[str, Any], unbuilt: set[str]) -> set
     called = {node.attr for node in ast.walk(tree) if isinstance(node, ast.Attribute)}
     methods = {node for owner in tree.body if isinstance(owner, ast.ClassDef) for node in owner.body}
     live: set[ast.AST] = {tree}
-    names = set(dir(nn.Module))
+    names = {*dir(nn.Module), "policy_and_decoder"}  # torch and trained/loading.py call these
 
     def may_run(node: ast.AST) -> bool:
         if not isinstance(node, DEFINITIONS):
@@ -69,7 +73,7 @@ def reachable(tree: ast.Module, flags: dict[str, Any], unbuilt: set[str]) -> set
 
 
 def unused_edits(script: Path, args: Any, networks: list[nn.Module]) -> Iterator[str]:
-    """A line for each edited piece of a script that has no effect on a run with these arguments and networks."""
+    """A line for each edited definition or branch that has no effect on a run with these arguments and networks."""
     tree, released = parse(script), releases.released_pieces()
     flags = {name: value for name, value in vars(args).items() if name not in FREE and piece_digest(name) in released}
     classes = {base for network in networks for module in network.modules() for base in type(module).__mro__}
@@ -88,11 +92,24 @@ def unused_edits(script: Path, args: Any, networks: list[nn.Module]) -> Iterator
             cause = "--laptop" if args.laptop and piece[0] in without_recipe else "these flags"
             yield f"{piece[0].lineno}: your edit of {getattr(piece[0], 'name', 'this branch')} is not used with {cause}"
 
-    preset = next((f"--{name}" for name in PRESETS if getattr(args, name)), f"the defaults of {args.env}")
-    for name, declaration in flags_of(tree).items():
-        is_edited = name in flags and piece_digest([declaration]) not in released
-        if is_edited and name not in given_fields(sys.argv) and flags[name] != getattr(type(args), name, flags[name]):
-            yield f"{declaration.lineno}: your default of {name} is not used with {preset}, where it is {flags[name]}"
+
+def unused_settings(script: Path, args: Any) -> Iterator[str]:
+    """A line for each edited default, entry of a preset or other assignment that this run overrules."""
+    released = releases.released_pieces()
+    preset = next((f"--{name}" for name in PRESETS if getattr(args, name)), "these flags")
+    for name, piece in settings(parse(script)):
+        if piece_digest(piece) in released or name in given_fields(sys.argv):
+            continue
+        line = f"{piece[0].lineno}: your value of {name} is not used with {preset}"
+        if getattr(args, REPLACED_BY.get(name, ""), None) or name in {"impala", "patch"} - {args.encoder}:
+            yield line
+        elif name in vars(args) and piece_digest(name) in released:
+            with contextlib.suppress(ValueError):  # no literal
+                if ast.literal_eval(piece[0]) != vars(args)[name]:
+                    owner = " (a flag of laptop_recipe/flags.py)" * (
+                        hasattr(LaptopFlags, name) or hasattr(RunFlags, name)
+                    )
+                    yield f"{line}, where it is {vars(args)[name]}{owner}"
 
 
 def describe_networks(script: str, args: Any, model: nn.Module, policy: nn.Module, decoder: nn.Module) -> None:
@@ -100,5 +117,6 @@ def describe_networks(script: str, args: Any, model: nn.Module, policy: nn.Modul
     print_networks(**dict(model.named_children()))
     if not args.decode_first:  # which builds its own later
         print_networks(policy=policy, decoder=decoder)
-    for line in unused_edits(Path(script), args, [model, decoder] if args.decode_first else [model, policy, decoder]):
+    networks = [model, decoder] if args.decode_first else [model, policy, decoder]
+    for line in (*unused_edits(Path(script), args, networks), *unused_settings(Path(script), args)):
         print(f"warning: {Path(script).name}:{line}; see docs/variants.md", flush=True)

@@ -37,7 +37,7 @@ class FlowMLP(nn.Sequential):
 
 
 class FrameCodes(nn.Sequential):
-    """The IDM of --frame-codes: the frames t-2 to t+1 of windows (B, F, 3, H, W) to z (B, d_z)."""
+    """The IDM of --frame-codes: the frames t-2 to t+1 (B, 4, 3, H, W) to z (B, d_z)."""
 
     def __init__(self, args: Any, size: int, code_dim: int = 32, hidden_dim: int = 256, trunks: dict = TRUNKS) -> None:
         encoder = networks.frame_encoder(trunks[args.encoder](3, args.idm_scale), args.idm_scale, size, code_dim)
@@ -45,5 +45,5 @@ class FrameCodes(nn.Sequential):
 
     def forward(self, frames: Tensor) -> Tensor:
         encoder, mlp = self
-        codes = encoder(frames[:, :4].flatten(0, 1)).unflatten(0, (-1, 4))
+        codes = encoder(frames.flatten(0, 1)).unflatten(0, frames.shape[:2])
         return mlp(torch.cat([codes[:, 2], codes.diff(dim=1).flatten(1)], dim=1))

@@ -21,6 +21,17 @@ def with_target(window: Tensor, predict_later: bool) -> Tensor:
     return window
 
 
+def whole_window(window: Tensor) -> Tensor:
+    """What FrameCodes sees: it encodes each frame once, also if both stacks have it."""
+    return window
+
+
+def newest_frame(window: Tensor, with_mask: bool = False) -> Tensor:
+    """What WarpModel moves: frame t, (B, 3, H, W). with_mask: and its mask, in [-1/2, 1/2] as the colors are."""
+    frame, mask = window[:, 2].tensor_split([3], dim=1)
+    return torch.cat([frame, mask - 0.5], dim=1) if with_mask else frame
+
+
 class PatchDecoder(nn.Sequential):
     """The FDM's decoder with --encoder patch: (B, 64 scale, H/8, W/8) to (B, out_channels, H, W)."""
 
@@ -47,11 +58,6 @@ class WarpModel(nn.Sequential):
         return F.interpolate(coarse, size, mode="bilinear")
 
     def forward(self, frame: Tensor, z: Tensor) -> Tensor:  # type: ignore[override]
-        """A frame (B, C, H, W), or the current stack (B, 3, C, H, W), and z (B, d_z) to the next frame."""
-        if frame.ndim == 5:
-            frame = frame[:, -1]
-            if frame.shape[1] == 4:  # a mask is predicted in [-1/2, 1/2], as colors are
-                frame = torch.cat([frame[:, :3], frame[:, 3:] - 0.5], dim=1)
         size = frame.shape[-1]
         # Not F.affine_grid: autocast would round its coordinates by as much as a slow agent moves.
         centers = (2 * torch.arange(size, device=z.device) + 1) / size - 1

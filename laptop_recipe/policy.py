@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
@@ -82,6 +83,8 @@ class DecodeFirst:
     train_decoder: Callable[..., None] | None = None
 
     def policy(self, args: Any, box: list[int], action_dim: int) -> HistoryPolicy:
+        if "trunks" not in inspect.signature(self.policy_class).parameters:  # a user's class may choose its own
+            return self.policy_class(args, box, action_dim)
         return self.policy_class(args, box, action_dim, trunks=self.trunks, decoder=self.decoder_class)
 
     def run(self, run: Run, args: Any, model: nn.Module, encode: Callable, fields: list[str], *splits: Dataset) -> None:

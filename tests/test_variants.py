@@ -59,7 +59,7 @@ def test_a_variant_of_the_manual_changes_the_loss(title, preset, train):
         ("ResidualBlock", "F.relu", "F.gelu"),
         ("Encoder", "nn.Flatten(), nn.ReLU()", "nn.Flatten()"),
         ("clone_latents", "F.mse_loss(predict_latents", "F.l1_loss(predict_latents"),
-        ("this branch", "*shape, outputs, args.encoder", "*shape, outputs"),
+        ("this branch", "else 3, args.encoder", "else 3"),
     ],
 )
 def test_an_edit_that_the_preset_does_not_use_is_named(name, old, new, train):
@@ -74,16 +74,32 @@ def test_the_preset_is_not_blamed_for_another_cause(train):
     assert train("--laptop --mask-dilation 1")[1] == []
 
 
-def test_a_default_that_the_preset_overrules_is_named(train):
-    edit("mine.py", "lam_lr: float = 6e-4", "lam_lr: float = 1e-5")
-    assert train("--laptop")[1] == ["your default of lam_lr is not used with --laptop, where it is 0.003"]
-    assert train("--laptop --lam-lr 1e-4")[1] == []
+@pytest.mark.parametrize(
+    ("name", "old", "new", "end"),
+    [
+        ("lam_lr", "lam_lr: float = 6e-4", "lam_lr: float = 1e-5", ", where it is 0.003"),
+        ("lam_lr", "Any] = {}", 'Any] = {"lam_lr": 1e-3}', ", where it is 0.003"),
+        ("policy", "args.policy_scale, size", "2, size", ""),
+        ("impala", '"impala": Impala', '"impala": Patches', ""),
+        (
+            "crop",
+            "    seed:",
+            "    crop: int = 56\n    seed:",
+            ", where it is False (a flag of laptop_recipe/flags.py)",
+        ),
+    ],
+)
+def test_a_value_that_the_preset_overrules_is_named(name, old, new, end, train):
+    edit("mine.py", old, new)
+    assert train("--laptop")[1] == [f"your value of {name} is not used with --laptop{end}"]
+    if name == "lam_lr":
+        assert train("--laptop --lam-lr 1e-4")[1] == []
 
 
 def test_comments_and_a_switch_of_ones_own_get_no_warning(train):
     edit("mine.py", "The FDM: o_t", "My notes")
     edit("mine.py", "    idm_scale: int", "    doubled: bool = False  # mine\n    idm_scale: int")
-    edit("mine.py", "z = self.idm(seen)", "z = 2 * self.idm(seen) if self.args.doubled else self.idm(seen)")
+    edit("mine.py", "idm_input(seen)", "idm_input(2 * seen if self.args.doubled else seen)")
     assert train("--laptop")[1] == []
 
 

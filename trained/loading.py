@@ -8,8 +8,9 @@ import itertools
 import sys
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import fields
+from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import torch
@@ -19,7 +20,7 @@ from common.cli import UserError, read_json
 from common.evaluation import history_of
 from common.installation import ROOT
 from common.run import read_checkpoint
-from common.run.own_modules import PACKAGE, late_imports, modules_of
+from common.run.own_modules import PACKAGE, RECIPE, imports, late_imports, modules_of
 from common.run.saved_script import is_released, same_code
 
 IMPORT_NUMBERS = itertools.count()
@@ -50,12 +51,16 @@ def saved_package(folder: Path, others: Collection[str] = ()) -> Iterator[None]:
         yield
         return
     current = unload()
-    entry = str(folder.resolve())
-    sys.path.insert(0, entry)
+
+    def find_spec(name: str, *_: Any) -> ModuleSpec | None:
+        return PathFinder.find_spec(name, [str(folder.resolve())]) if name in names else None
+
+    finder: Any = SimpleNamespace(find_spec=find_spec)  # on sys.path, the folder would answer for other names too
+    sys.meta_path.insert(0, finder)
     try:
         yield
     finally:
-        sys.path.remove(entry)
+        sys.meta_path.remove(finder)
         unload()
         sys.modules.update(current)
 
@@ -76,13 +81,21 @@ def import_script(path: Path) -> ModuleType:
         raise UserError(f"{path} is missing; a run needs its saved script, so copy its whole folder")
     saved, current = modules_of(path, path.parent), modules_of(path)
     edited = [place for place in saved if place in current and not same_code(current[place], saved[place])]
+    # Unchanged modules are imported from where they are, since they may read files beside them. The recipe counts
+    # apart, as an update changes it; and this process may have imported it before a user's edit.
+    recipe = {place for place in saved if place.startswith(f"{RECIPE}/")}
+    differing = {*edited, *(saved.keys() - current.keys()), *(each for each in recipe if not is_released(saved[each]))}
+    own = saved.keys() - recipe
+    uses_recipe = any(name.partition(".")[0] == RECIPE for place in own for name in imports(saved[place], place))
+    copies = recipe if differing & recipe else set()
+    if differing & own or (copies and uses_recipe):
+        copies = copies | own
     late = {name for place, file in (saved | {path.name: path}).items() for name in late_imports(file, place)}
-    if edited and (unsafe := sorted(late & set(map(module_name, saved)))):
+    if edited and (unsafe := sorted(late & set(map(module_name, copies)))):
         cause = f"{unsafe[0]} is imported inside a function, where the run's copy cannot stand in"
         raise UserError(f"{current[edited[0]]} was edited since the run began, and {cause}; restore {saved[edited[0]]}")
     try:
-        # Unchanged modules are imported from where they are, since they may read files beside them.
-        with saved_package(path.parent, saved if edited or saved.keys() - current.keys() else ()):
+        with saved_package(path.parent, copies):
             return import_file(path)
     except ModuleNotFoundError as error:
         raise UserError(f"{path} imports {error.name}; install it, or add its folder to PYTHONPATH") from error

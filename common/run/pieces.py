@@ -1,4 +1,4 @@
-"""The pieces in which a script is compared with its releases: definitions, branches and declarations of flags."""
+"""The pieces in which a script is compared with its releases: definitions, branches and settings."""
 
 from __future__ import annotations
 
@@ -24,9 +24,21 @@ def branches(tree: ast.AST) -> Iterator[tuple[ast.expr, bool, list[Any]]]:
                     yield statement.test, False, node.body[after:]
 
 
+def settings(tree: ast.Module) -> Iterator[tuple[str, list[Any]]]:
+    """The name and piece of each value that a file's top, its classes or `main` set. A piece begins with the value."""
+    owners = [node for node in tree.body if isinstance(node, ast.ClassDef) or getattr(node, "name", "") == "main"]
+    for node in (node for owner in (tree, *owners) for node in ast.iter_child_nodes(owner)):
+        if isinstance(node, ast.Assign | ast.AnnAssign | ast.AugAssign) and node.value:
+            target = node.targets[0] if isinstance(node, ast.Assign) else node.target
+            yield ast.unparse(target), [node.value, target]
+            for table in (each for each in ast.walk(node) if isinstance(each, ast.Dict)):
+                entries = zip(table.keys, table.values)
+                yield from ((ast.unparse(key).strip("'"), [value, key, target]) for key, value in entries if key)
+
+
 def pieces(tree: ast.AST) -> list[list[Any]]:
-    named = [[node] for node in ast.walk(tree) if isinstance(node, (*DEFINITIONS, ast.AnnAssign))]
-    return named + [branch for _, _, branch in branches(tree) if branch]
+    definitions = [[node] for node in ast.walk(tree) if isinstance(node, DEFINITIONS)]
+    return definitions + [branch for _, _, branch in branches(tree) if branch]
 
 
 def piece_digest(piece: list[Any] | str) -> str:
@@ -35,9 +47,7 @@ def piece_digest(piece: list[Any] | str) -> str:
     return hashlib.sha256(re.sub(r'(?s)""".*?"""|[\s\'"]', "", text).encode()).hexdigest()[:8]
 
 
-def piece_digests(tree: ast.AST) -> set[str]:
-    """Of all pieces of a file, and of the names of its classes and their fields."""
-    classes = [node for node in ast.walk(tree) if isinstance(node, ast.ClassDef)]
-    names = [ast.unparse(node.target) for each in classes for node in each.body if isinstance(node, ast.AnnAssign)]
-    names += [each.name for each in classes]
-    return {*map(piece_digest, pieces(tree)), *map(piece_digest, names)}
+def piece_digests(tree: ast.Module) -> set[str]:
+    """Of all pieces of a file, and of the names of its classes and settings."""
+    classes = [node.name for node in tree.body if isinstance(node, ast.ClassDef)]
+    return {piece_digest(each) for group in (classes, pieces(tree), *settings(tree)) for each in group}

@@ -32,6 +32,8 @@ def is_docstring(node: ast.stmt) -> bool:
 
 def code_of(script: Path, without_flags: Collection[str] = ()) -> str:
     """What a script does: its code without comments, docstrings, layout and the declarations of these flags."""
+    if script.parent.name == RECIPE and script.name in ("edits.py", "help_page.py"):  # they only print
+        return ""
     tree = parse(script)
     ignored = [field for name, field in flags_of(tree).items() if name in without_flags]
     for node in ast.walk(tree):

@@ -15,6 +15,7 @@ from pathlib import Path
 from common import media
 from common.cli import UserError
 from common.installation import python_command
+from importers.files import video_index
 from importers.files.cameras import MAX_CAMERAS, find_cameras, find_siblings
 from importers.files.stores import find_stores, is_dataset, refuse_rlds, store_format
 
@@ -119,7 +120,7 @@ def of_one_camera(root: Path, everything: list[Clip], clips: list[Clip], camera:
     @functools.cache
     def length_of(name: str) -> int:
         try:
-            return len(by_stem[name].images or media.frame_times(by_stem[name].path))
+            return len(by_stem[name].images or video_index.frame_times(by_stem[name].path))
         except UserError:  # reported if it is imported
             return 1
 

@@ -14,7 +14,7 @@ SAMPLES = 16
 
 
 def of_packets(checksums: np.ndarray) -> str:
-    """Of frames in a video, by their `media.frame_checksums`. Moving them to another container changes nothing."""
+    """Of frames in a video, by their `frame_checksums`. Moving them to another container changes nothing."""
     return hashlib.sha256(checksums.astype("<u4").tobytes()).hexdigest()[:16]
 
 

@@ -22,6 +22,7 @@ from common import media
 from common.cli import UserError
 from importers.actions import Actions, by_position, is_damaged, join_arrays
 from importers.actions.choice import CHOOSE, ChoiceError
+from importers.files import video_index
 from importers.files.robots import choose_actions, choose_camera, decode_image, skipping
 from importers.files.stores import refuse_rlds
 from importers.readers import fingerprints, numbering
@@ -264,7 +265,7 @@ def read_lerobot(args: Lerobot) -> list[Recording]:
     by_name = numbering.goes_by_names(root, {*everything}, camera if has_all_videos else None, chosen)
     tables = read_tables(root, features, chosen, by_name)
 
-    frame_checksums = functools.lru_cache(4)(media.frame_checksums)  # in v3.0 a video holds many episodes
+    frame_checksums = functools.lru_cache(4)(video_index.frame_checksums)  # in v3.0 a video holds many episodes
     recordings = []
     lengths = {}  # of each episode: its rows, and the frames of its video
     for number in tqdm([*listing, *sorted(tables.keys() - everything.keys())], "looking at episodes", disable=None):

@@ -14,6 +14,7 @@ from tqdm import tqdm
 
 from common import media
 from common.cli import UserError
+from importers.files import video_index
 from importers.readers import fingerprints
 from importers.recordings import Recording, Settings, decoded, without_broken
 
@@ -139,7 +140,7 @@ def warn_of_hdr(videos: set[Path]) -> None:
     formats = {}
     for video in sorted(videos):
         with contextlib.suppress(UserError):
-            if name := media.hdr_format(video):
+            if name := video_index.hdr_format(video):
                 formats[video] = name
     if formats:
         video, name = next(iter(formats.items()))

@@ -16,6 +16,7 @@ from common import media
 from common.cli import UserError
 from importers import masks
 from importers.dataset import resume
+from importers.files import video_index
 from importers.files.folders import Clip, find_clips, report_unused, search_clips
 from importers.readers import fingerprints
 from importers.readers.companions import add_actions, check_distinct, companion
@@ -52,9 +53,9 @@ def as_recording(clip: Clip, split: str | None, args: Videos) -> Recording:
             )
         times = np.arange(len(clip.images)) / (args.source_fps or args.fps or 1)
     elif clip.path.suffix.lower() == ".gif":
-        times = media.frame_times(clip.path)
+        times = video_index.frame_times(clip.path)
     else:
-        times, checksums = media.frame_checksums(clip.path)
+        times, checksums = video_index.frame_checksums(clip.path)
         fingerprint = fingerprints.of_packets(checksums)
     return Recording(
         clip.path,

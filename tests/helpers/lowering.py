@@ -7,6 +7,7 @@ from torch._guards import detect_fake_mode
 from torch._inductor.debug import DebugContext
 from torch._inductor.decomposition import select_decomp_table
 from torch._inductor.fx_passes.post_grad import view_to_reshape
+from torch._inductor.fx_passes.replace_random import replace_random_passes
 from torch._inductor.graph import GraphLowering
 from torch._inductor.virtualized import V
 
@@ -15,8 +16,9 @@ PASSED = set()
 
 def lower(graph, inputs):
     view_to_reshape(graph)
-    graph.recompile()
     with V.set_fake_mode(detect_fake_mode(inputs)), DebugContext():
+        replace_random_passes(graph)
+        graph.recompile()
         lowering = GraphLowering(graph, inputs)
         with V.set_graph_handler(lowering), V.set_extern_kernel_nodes([]):
             lowering.run(*inputs)

@@ -11,6 +11,7 @@ from pathlib import Path
 import numpy as np
 import preset_runs
 import pytest
+import torch
 from checkout import ROOT
 from research import edit, python
 
@@ -60,11 +61,35 @@ def test_an_edit_of_the_package_is_other_code(monkeypatch):
     assert not TrainedRun("runs/lapo/planted/x/seed1").latent_actions(np.ones((2, 32, 32, 3), np.uint8)).any()
 
 
+def test_after_an_update_of_the_package_a_users_module_stays_where_it_is(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    Path("table.txt").touch()
+    Path("table.py").write_text("open(__file__[:-2] + 'txt').close()")
+    shutil.copy(ROOT / "lapo.py", "mine.py")
+    edit("mine.py", "import math", "import math, table")
+    python("mine.py --env planted --laptop --stages lam --lam-updates 1 --variant x")
+    edit("runs/mine/planted/x/seed1/laptop_recipe/networks.py", "return mlp(", "return 0 * mlp(")
+    del sys.modules["table"]
+    assert not TrainedRun("runs/mine/planted/x/seed1").latent_actions(np.ones((2, 32, 32, 3), np.uint8)).any()
+
+
+@pytest.mark.parametrize(
+    ("laptop", "shapes"), [(False, [(2, 24, 16, 16), (2, 12, 16, 16)]), (True, [(2, 7, 4, 16, 16), (2, 3, 16, 16)])]
+)
+def test_a_programs_own_networks_get_the_released_inputs(laptop, shapes):
+    model, seen = masklam.LatentActionModel(masklam.defaults("mine", not laptop, laptop), 16, 2), []
+    for network in (model.idm, model.fdm):
+        network.register_forward_pre_hook(lambda module, inputs: seen.append(inputs[0].shape))
+    window = torch.rand(2, 7, 4, 16, 16)
+    model.predict(window, model.infer(window))
+    assert seen == shapes
+
+
 def test_a_run_lists_its_networks(capsys):
     preset_runs.run("masklam", "laptop", "push", "--no-frame-codes")
     output = capsys.readouterr().out
     assert re.findall(r"  (\w+: \w+ of \S+),", output) == [
-        "idm: InverseModel of masklam.py",
+        "idm: Encoder of masklam.py",
         "fdm: WarpModel of laptop_recipe/networks.py",
         "policy: HistoryPolicy of laptop_recipe/policy.py",
     ]

@@ -40,7 +40,7 @@ def test_a_copy_of_one_loads():
 
 def test_an_edit_of_their_script_is_named(tmp_path, monkeypatch):
     source = (SHIPPED.parent / "masklam.py").read_text()
-    (tmp_path / "masklam.py").write_text(source.replace("z = self.idm(seen)", "z = self.idm(seen).round()"))
+    (tmp_path / "masklam.py").write_text(source.replace("z = self.idm(", "z = -self.idm("))
     monkeypatch.setattr("trained.loading.ROOT", tmp_path)
     with pytest.raises(UserError, match=r"masklam\.py was edited, and the shipped run masklam-cheetah"):
         TrainedRun("masklam-cheetah")
