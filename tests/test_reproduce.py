@@ -349,3 +349,11 @@ def test_another_presets_dataset_is_named_with_a_command_for_the_papers(preset, 
     reproduce.main(tyro.cli(Args, args=shlex.split(words)), [])
     out, err = capsys.readouterr()
     assert "make_dataset --env cheetah-run --backgrounds davis --data-dir data/paper" in out and not err
+
+
+def test_the_papers_plan_does_not_fall_back_to_the_laptop_recipe(folder, data_dir):
+    dataset = shutil.copytree(data_dir / "planted", Path("data/cheetah-run"))
+    write_json(dataset / "meta.json", read_json(dataset / "meta.json") | {"laptop": True})
+    (dataset / reproduce.FALLBACK).touch()
+    with pytest.raises(UserError, match=r"runs on it take that preset.* --data-dir data/paper"):
+        reproduce.main(Args("ablations", ["cheetah-run"]), [])
