@@ -60,7 +60,12 @@ def losses(runs="runs"):
 )
 def test_each_stage_is_one_graph_that_inductor_lowers(script, preset, flags, task, monkeypatch):
     graphs = []
-    compile_with(lambda graph, inputs: graphs.append(graph) or lowering.backend(graph, inputs), monkeypatch)
+
+    def backend(graph, inputs):
+        graphs.append(lowering.backend(graph, inputs))  # not before: this may have Dynamo restart its analysis
+        return graphs[-1]
+
+    compile_with(backend, monkeypatch)
     planted.write(Path("data"), train=4, test=2, size=TASKS[task].image_size if task in TASKS else 32)
     preset_runs.run(script, preset, task, f"--compile {flags}")
     assert len(graphs) == len(read_json(next(Path("runs").rglob("seed1/result.json")))["stages"])
