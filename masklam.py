@@ -42,10 +42,10 @@ from common.run import Run, read_metrics, seed_update
 from common.tasks import is_meta_world
 from laptop_recipe import cloning, flags
 from laptop_recipe.blocks import Patches
-from laptop_recipe.columns import report_columns
 from laptop_recipe.edits import describe_networks
 from laptop_recipe.help_page import help_in_groups
 from laptop_recipe.policy import DecodeFirst, HistoryPolicy
+from laptop_recipe.probes import Probes
 
 # isort: split
 # --- method: imports ---
@@ -460,27 +460,16 @@ def train(
 def train_lam(run: Run, args: Args, model: nn.Module, batches: Batches, train_set: Dataset, test_set: Dataset) -> None:
     """Stage 1: a latent action model, from video alone; and how well a linear probe reads the true actions from it."""
     device = next(model.parameters()).device
-    latents = partial(encode, model, args=args)
-    by_column = partial(report_columns, run, model, latents, FIELDS, train_set, test_set, 10 * args.probe_size)
+    probes = Probes(run, model, partial(encode, model, args=args), FIELDS, train_set, test_set, args.probe_size)
 
     def draw() -> None:
         pictures.held_out(run.dir / "world_model.png", partial(world_model, model, args=args), test_set, FIELDS, device)
 
-    def probe() -> dict[str, Any]:
-        return evaluation.probe(latents, train_set, test_set, FIELDS, device, most=10 * args.probe_size)
-
-    def interim_probe() -> dict[str, Any]:
-        model.eval()  # else batch norm would learn from held-out frames
-        metrics = evaluation.interim_probe(latents, train_set, test_set, FIELDS, device, args.probe_size)
-        model.train()
-        return metrics
-
     model.eval()
     draw()  # of an untrained model: so that an error in it shows now, not after training
-    with evaluation.calibrated(model, latents, train_set, FIELDS):
-        run.once("untrained", lambda: by_column("untrained", probe()))
-    train(run, args, "lam", model, partial(lam_loss, model, args=args), batches, interim_probe)
-    run.once("trained", lambda: by_column("trained", probe()))
+    probes.untrained()
+    train(run, args, "lam", model, partial(lam_loss, model, args=args), batches, probes.interim)
+    probes.trained()
     draw()
 
 

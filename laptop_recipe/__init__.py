@@ -8,6 +8,6 @@ foreground.py     the policy's input with --policy-mask
 frame_cache.py    a frozen network's outputs, computed once for LAOF and LAPO-Slots
 blocks.py         the paper's building blocks, for callers that have none
 edits.py          what a run says about its networks, and about edits that it does not use
-columns.py        what a run on recordings says about each action column
+probes.py         when a run probes its latent actions, and on recordings each action column
 help_page.py      --help in groups
 """
