@@ -94,7 +94,7 @@ cheetah: check-device
 	@$(BIN)/python -c 'from segmentation.weights import download; download("without SAM, run: make quickstart")'
 	$(BIN)/python masklam.py --env cheetah-run --mask-source sam --laptop --capture-video \
 	    --seed $(SEED) --device $(DEVICE) $(FLAGS)
-	@printf '\nOpen runs/masklam/cheetah-run/laptop_mask-source=sam/seed$(SEED)/policy-20000.mp4\n'
+	@printf '\nOpen %s\n' runs/masklam/cheetah-run/*laptop_mask-source=sam*/seed$(SEED)/policy-*.mp4
 
 # Videos of the models in pretrained/: the cheetahs of LAPO and MaskLAM, and a keypoint policy on push.
 demo: $(INSTALLED)

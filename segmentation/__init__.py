@@ -1,1 +1,3 @@
-"""Masks from SAM 2.1: weights, prompts, distillation, the quality report, and the segmenter of a policy."""
+"""Masks from SAM 2.1: weights, prompts, distillation and the quality report."""
+
+import common  # noqa: F401  (released names stay importable)

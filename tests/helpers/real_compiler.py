@@ -28,6 +28,8 @@ SIZES = {
     "lam_labels": 4,
     "num_labels": (4,),
 }
+# No weight moves, or Adam would amplify one stage's rounding for the next.
+SIZES |= {f"{stage}_lr": 0.0 for stage in ("slots", "lam", "policy")}
 
 
 def compare(script):

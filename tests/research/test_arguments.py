@@ -40,7 +40,7 @@ def parsed(command, monkeypatch):
     [
         ("masklam.py", "--loss_mask=False --laptop=True --quick=False", "--no-loss-mask --laptop"),
         ("masklam.py", "--loss-mask false --quick True --variant=False", "--no-loss-mask --quick --variant False"),
-        ("lapo.py", "--laptop --laptop=0", ""),
+        ("lapo.py", "--laptop --laptop=0", "--no-laptop"),
         *((f"{name}.py", "--quick=True", "--quick") for name in ("laof", "laom_labels", "lapo_slots", "linear_lam")),
         ("baselines/idm.py", "--laptop=true --crop=false", "--laptop --no-crop"),
         ("keypoint_policy.py", "--actions=true --align=False", "--actions true --no-align"),
