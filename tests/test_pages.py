@@ -1,5 +1,6 @@
 """What README and docs tell to type is understood, and what they link to is there."""
 
+import fnmatch
 import importlib
 import itertools
 import re
@@ -92,7 +93,7 @@ def test_the_readme_compares_runs_that_its_earlier_commands_wrote():
             written.add(f"runs/{name}/{args.env}/{args.variant or difference(args, default)}/seed{args.seed}")
         elif "--compare" in words:
             compared = subprocess.check_output(["bash", "-c", f"echo {' '.join(words[1:])}"], text=True).split()
-            assert set(compared) <= written
+            assert all(fnmatch.filter(written, pattern) for pattern in compared)  # * is laptop_ or starter_
     assert compared
 
 
