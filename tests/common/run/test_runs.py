@@ -175,7 +175,7 @@ def test_changed_code_continues_with_the_saved_script(script, data_dir, tmp_path
     monkeypatch.delenv("MASKLAM_USE_SAVED_SCRIPT", raising=False)
     monkeypatch.setattr(sys, "argv", [str(script), *words])
     run("copied", tmp_path, *words, "--stages", "lam")
-    script.write_text(SOURCE.replace("    budgets = ", "    sys.exit('the new code ran')\n    budgets = "))
+    script.write_text(SOURCE.replace("    train_lam(", "    sys.exit('the new code ran')\n    train_lam("))
     saved = "runs/copied/planted/x/seed1/copied.py"
     with pytest.raises(UserError, match=rf"PYTHONPATH=\S+ python {saved} --quick .* --decoder-updates 1$"):
         run("copied", tmp_path, *words)

@@ -64,7 +64,7 @@ def test_results_and_figures_arrive(finished, data_dir, tmp_path):
         assert tracked["summary"]["trained/nmse"] == result["trained"]["nmse"]
         assert tracked["summary"]["policy-100/open_loop"] == result["policy-100"]["open_loop"]
     sent = {path.name.split("_")[0] for path in folder.glob("wandb/offline-*/files/media/*/*")}
-    assert sent == {"curves", "world", "policy-100"}
+    assert sent == {"actions", "curves", "world", "policy-100"}
 
 
 @pytest.mark.usefixtures("real_figures")
