@@ -1,5 +1,6 @@
 """What all test files share: one thread, the shortcuts, and a small planted dataset."""
 
+import ctypes
 import gc
 import os
 import sys
@@ -37,6 +38,15 @@ def pytest_collection_finish() -> None:
 def take_shortcuts():
     with shortcuts.taken():
         yield
+
+
+@pytest.fixture(scope="module", autouse=True)
+def return_memory():
+    """Runs have glibc keep freed memory, so a worker would stay as large as its largest test."""
+    yield
+    gc.collect()
+    if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
+        trim(0)
 
 
 @pytest.fixture(autouse=True)

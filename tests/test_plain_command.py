@@ -93,12 +93,16 @@ def workspace(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("script", ["lapo", "masklam", "laom_labels", "laof", "lapo_slots"])
-def test_without_a_gpu_a_copy_of_each_method_takes_the_laptop_preset(script, monkeypatch):
+def test_without_a_gpu_a_copy_of_each_method_takes_the_laptop_preset(script, monkeypatch, capsys):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
     shutil.copy(ROOT / f"{script}.py", "mine.py")
     assert parsed("python mine.py --env push --track=False").laptop
-    for flags in ("--no-laptop", "--laptop false", "--quick", "--help", "--device meta", "--env robot"):
+    for flags in ("--no-laptop", "--laptop false", "--quick", "--device meta", "--env robot"):
         assert not parsed(f"python mine.py {flags}").laptop, flags
+    capsys.readouterr()
+    with pytest.raises(SystemExit):
+        run("python mine.py --help")
+    assert "would take days" not in capsys.readouterr().out
     assert not Path("data").exists()
 
 
