@@ -169,7 +169,8 @@ frames = torch.zeros(1, 32, 32, 3, dtype=torch.uint8).numpy()
 for precision in ("none", "tf32"):
     torch.backends.cuda.matmul.fp32_precision = precision
     before = settings()
-    with mock.patch.multiple("torch.cuda", is_available=lambda: True, device_count=lambda: 2, set_device=None):
+    card = dict(get_device_capability=lambda *_: (8, 0), get_arch_list=lambda: ["sm_80"])
+    with mock.patch.multiple("torch.cuda", is_available=lambda: True, device_count=lambda: 2, set_device=None, **card):
         controller, run = Controller("{folder}", "cpu"), TrainedRun("{folder}", "cpu")
     controller(frames[0]), run.actions(frames)
     assert settings() == before
