@@ -100,7 +100,7 @@ def read_mask(path: Path) -> np.ndarray:
     with naming(path), Image.open(path) as file:
         image = ImageOps.exif_transpose(file)
         values = np.asarray(image.convert("RGB") if image.mode in ("P", "RGBA") else image)
-        return values.any(axis=2) if values.ndim == 3 else values > 0
+        return values.max(axis=2) > 0 if values.ndim == 3 else values > 0
 
 
 def open_masks(path: Path) -> tuple[int, Callable[[int], np.ndarray]]:

@@ -50,4 +50,5 @@ def piece_digest(piece: list[Any] | str) -> str:
 def piece_digests(tree: ast.Module) -> set[str]:
     """Of all pieces of a file, and of the names of its classes and settings."""
     classes = [node.name for node in tree.body if isinstance(node, ast.ClassDef)]
-    return {piece_digest(each) for group in (classes, pieces(tree), *settings(tree)) for each in group}
+    groups: list[Any] = [classes, pieces(tree), *settings(tree)]
+    return {piece_digest(each) for group in groups for each in group}

@@ -52,7 +52,7 @@ def frame_checksums(video: Path) -> tuple[np.ndarray, np.ndarray]:
     """The `frame_times` of a video, and a checksum of each frame as it is stored, uint32 (N,)."""
 
     def stamp_of(packet: av.Packet) -> tuple[float, int]:
-        if packet.pts is None:
+        if packet.pts is None or stream.time_base is None:
             raise ValueError("its frames have no timestamps; convert it to mp4")
         return float(packet.pts * stream.time_base), zlib.crc32(packet)
 
