@@ -17,7 +17,6 @@ import functools
 import hashlib
 import math
 import sys
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -32,7 +31,6 @@ import torch.nn.functional as F
 import tyro
 from sklearn.linear_model import Ridge
 from torch import Tensor, nn
-from tqdm import tqdm
 
 from common import evaluation, pictures
 from common.cli import UserError, atomic_path, env_and_quick
@@ -45,6 +43,7 @@ from common.run.saved_script import code_of
 from common.tasks import is_meta_world
 from extras import action_offset, aligned, labels, pauses, pose, scene
 from extras.pose import COLORS, LEVELS
+from laptop_recipe.progress import Progress
 
 
 @dataclass
@@ -559,41 +558,24 @@ def train(
     loss_fn: a batch and the share of updates that are done to what is logged. load: sorted transitions to a batch.
     """
     updates, batch_size, lr = (getattr(args, f"{stage}_{name}") for name in ("updates", "batch_size", "lr"))
-    saved = run.load(stage) or {"step": 0, "seconds": 0.0}
     optimizer = torch.optim.AdamW(model.parameters(), lr, fused=True)
-    if start := saved["step"]:
-        model.load_state_dict(saved["model"])
-        if start < updates:
-            optimizer.load_state_dict(saved["optimizer"])
     if args.compile:
         loss_fn = run.compile(loss_fn)
 
     model.train()
     device = next(model.parameters()).device
-    sums: dict[str, Tensor] = {}
-    logged, save_time = start, time.monotonic()
-    begin = save_time - saved["seconds"]
-    for step in tqdm(range(start, updates), stage, updates, initial=start, unit="update", disable=None):
+    progress = Progress(run, args, stage, model, optimizer, updates, batch_size)
+    for step in progress.steps:
         seed_update(args.seed, step)  # a batch and its noise follow from the update, also after a kill
         batch = load(np.sort(transitions[torch.randint(len(transitions), (batch_size,)).numpy()]))
-        done = step + 1
-        warm_up = min(1, 20 * done / updates)
+        warm_up = min(1, 20 * (step + 1) / updates)
         optimizer.param_groups[0]["lr"] = lr * warm_up * (1 + math.cos(math.pi * step / updates)) / 2
-        progress = torch.full((), step / updates, dtype=torch.float64, device=device)  # a float would recompile
-        logs = loss_fn({name: tensor.to(device) for name, tensor in batch.items()}, progress)
+        share_done = torch.full((), step / updates, dtype=torch.float64, device=device)  # a float would recompile
+        logs = loss_fn({name: tensor.to(device) for name, tensor in batch.items()}, share_done)
         optimizer.zero_grad()
         logs["loss"].backward()
         optimizer.step()
-        sums = {name: sums.get(name, 0) + value.detach() for name, value in logs.items()}
-        if done % args.log_every and done < updates:
-            continue
-
-        run.log(stage, done, {name: total.item() / (done - logged) for name, total in sums.items()})
-        sums, logged, now = {}, done, time.monotonic()
-        if done == updates or now - save_time > 60 * args.checkpoint_minutes:
-            state = {"model": model.state_dict(), "step": done, "seconds": now - begin}
-            run.save(stage, state | ({"optimizer": optimizer.state_dict()} if done < updates else {}))
-            save_time = now
+        progress.log_and_save(step, logs)
     model.eval()
 
 

@@ -13,18 +13,15 @@ from __future__ import annotations
 import copy
 import math
 import sys
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
-from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Any, Literal
 
 import torch
 import torch.nn.functional as F
 import tyro
 from torch import Tensor, nn
-from tqdm import tqdm
 
 from common import evaluation, pictures
 from common.cli import UserError, env_and_quick
@@ -33,10 +30,12 @@ from common.device import autocast, get_device
 from common.masks import unpack_masks
 from common.run import Run, read_metrics, seed_update
 from common.tasks import is_meta_world
+from laptop_recipe.flags import RunFlags
+from laptop_recipe.progress import Progress
 
 
 @dataclass
-class Args:
+class MethodArgs:
     env: str = "cheetah-run"
     """task to train on, see common/tasks.py; or the name of a data set that import_data.py made"""
     seed: int = 1
@@ -94,36 +93,15 @@ class Args:
     """episodes of the decoded policy on held-out backgrounds"""
     eval_steps: int | None = None
     """steps per episode; None: the task's"""
-    eval_envs: int = 20
-    """environments that run side by side, a process each"""
-    data_dir: Path = Path("data")
-    """folder of the data sets"""
-    runs_dir: Path = Path("runs")
-    """folder of the runs"""
-    clips_dir: Path | None = None
-    """folder of the clips that made the data set, if they are elsewhere now"""
-    variant: str = ""
-    """name of the run's folder; empty: made from the arguments that differ from the defaults"""
-    device: str = "auto"
-    """cuda, cuda:N or cpu; auto takes the GPU if there is one"""
-    compile: bool = torch.cuda.is_available()
-    """torch.compile the loss"""
-    log_every: int = 100
-    """updates between two lines of metrics"""
-    checkpoint_minutes: float = 5
-    """time between two checkpoints; a rerun goes on from the last one"""
-    track: bool = False
-    """send metrics, results and figures to Weights & Biases too"""
-    wandb_project_name: Annotated[str | None, tyro.conf.arg(aliases=["--wandb-project"])] = None
-    """W&B project; None: WANDB_PROJECT, or latent-actions"""
-    wandb_entity: str | None = None
-    """W&B team or user; None: WANDB_ENTITY, or your default"""
-    capture_video: bool = False
-    """save the first evaluation episodes as policy-<labels>.mp4, also of a finished run"""
 
     def __post_init__(self) -> None:
         if min(self.offset, self.grid_size) < 1:
             raise UserError("--offset and --grid-size take positive numbers")
+
+
+@dataclass
+class Args(RunFlags, MethodArgs):
+    """All flags: those above, then --data-dir, --device, --track and the like."""
 
 
 # What differs from the defaults above on each suite, with --quick, and with --quick on Distracting Meta-World.
@@ -300,21 +278,14 @@ def train(
     word = stage.partition("-")[0]
     updates, lr, clip = (getattr(args, f"{word}_{name}") for name in ("updates", "lr", "clip"))
     updates = updates or round(getattr(args, f"{word}_epochs") * run.transitions / args.batch_size)
-    device, saved = next(model.parameters()).device, run.load(stage) or {"step": 0, "seconds": 0.0}
+    device = next(model.parameters()).device
     optimizer = torch.optim.AdamW(model.parameters(), lr, weight_decay=args.weight_decay, fused=True)
-    if start := saved["step"]:
-        model.load_state_dict(saved["model"])
-        if start < updates:
-            optimizer.load_state_dict(saved["optimizer"])
     if args.compile:
         loss_fn = run.compile(loss_fn)
 
     model.train()
-    sums: dict[str, Tensor] = {}
-    logged, log_time = start, time.monotonic()
-    save_time, begin = log_time, log_time - saved["seconds"]
-    bar = tqdm(range(start, updates), stage, updates, initial=start, unit="update", disable=None)  # in terminals only
-    for step, batch in zip(bar, batches(start=start)):
+    progress = Progress(run, args, stage, model, optimizer, updates, args.batch_size, probe)
+    for step, batch in zip(progress.steps, batches(start=progress.start)):
         seed_update(args.seed, step)  # random numbers in a loss follow from the update, also after a kill
         optimizer.param_groups[0]["lr"] = lr * schedule(args, stage, step, updates)
         with autocast(device):
@@ -323,22 +294,7 @@ def train(
         logs["loss"].backward()
         logs["gradient"] = nn.utils.clip_grad_norm_(model.parameters(), clip)
         optimizer.step()
-        sums = {name: sums.get(name, 0) + value.detach() for name, value in logs.items()}
-
-        done, now = step + 1, time.monotonic()
-        is_tenth = done * 10 // updates > step * 10 // updates
-        if done % args.log_every and not is_tenth:
-            continue
-        values = {name: total.item() / (done - logged) for name, total in sums.items()}
-        bar.set_postfix(loss=values["loss"])
-        run.log(stage, done, values | {"samples_per_s": args.batch_size * (done - logged) / (now - log_time)})
-        if is_tenth and (found := probe()):
-            run.log(stage, done, found)
-        if done == updates or now - save_time > 60 * args.checkpoint_minutes:
-            state = {"model": model.state_dict(), "step": done, "seconds": now - begin}
-            run.save(stage, state | ({"optimizer": optimizer.state_dict()} if done < updates else {}))
-            save_time = now
-        sums, logged, log_time = {}, done, time.monotonic()
+        progress.log_and_save(step, logs)
     model.eval()
 
 

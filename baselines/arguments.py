@@ -103,5 +103,5 @@ def task_defaults(env: str, quick: bool, laptop: bool = False) -> dict[str, Any]
     if quick and is_meta_world(env):
         changes |= QUICK_DMW
     if laptop:
-        changes |= {name: value for name, value in flags.preset(env, {}, {}).items() if hasattr(Args, name)}
+        changes |= {name: value for name, value in flags.preset(env, {}, {}, globals()).items() if hasattr(Args, name)}
     return changes

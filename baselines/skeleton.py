@@ -6,14 +6,12 @@ A copy, so that editing a method script does not change the baselines that it is
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable
 from typing import Any
 
 import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
-from tqdm import tqdm
 
 from baselines.arguments import Args
 from common.data import Batch, Batches
@@ -21,6 +19,7 @@ from common.device import autocast
 from common.run import Run, seed_update
 from laptop_recipe.blocks import TRUNKS, ActionDecoder, orthogonal_init
 from laptop_recipe.policy import DecodeFirst, HistoryPolicy
+from laptop_recipe.progress import Progress
 
 
 def random_overlay(x: Tensor, strength: float = 0.4) -> Tensor:
@@ -84,23 +83,16 @@ def train(
     word = stage.partition("-")[0]
     updates, lr, clip = (getattr(args, f"{word}_{name}") for name in ("updates", "lr", "clip"))
     updates = updates or round(getattr(args, f"{word}_epochs") * run.transitions / args.batch_size)
-    device, saved = next(model.parameters()).device, run.load(stage) or {"step": 0, "seconds": 0.0}
+    device = next(model.parameters()).device
     decay = getattr(args, f"{word}_weight_decay", None)  # some methods have one of their own for a stage
     decay = args.weight_decay if decay is None else decay
     optimizer = torch.optim.AdamW(model.parameters(), lr, weight_decay=decay, fused=True)
-    if start := saved["step"]:
-        model.load_state_dict(saved["model"])
-        if start < updates:
-            optimizer.load_state_dict(saved["optimizer"])
     if args.compile:
         loss_fn = run.compile(loss_fn)
 
     model.train()
-    sums: dict[str, Tensor] = {}
-    logged, log_time = start, time.monotonic()
-    save_time, begin = log_time, log_time - saved["seconds"]
-    bar = tqdm(range(start, updates), stage, updates, initial=start, unit="update", disable=None)  # in terminals only
-    for step, batch in zip(bar, batches(start=start)):
+    progress = Progress(run, args, stage, model, optimizer, updates, args.batch_size, probe)
+    for step, batch in zip(progress.steps, batches(start=progress.start)):
         seed_update(args.seed, step)  # random numbers in a loss follow from the update, also after a kill
         optimizer.param_groups[0]["lr"] = lr * schedule(args, stage, step, updates)
         with autocast(device, args.cpu_bfloat16):
@@ -109,25 +101,10 @@ def train(
         logs["loss"].backward()
         logs["gradient"] = nn.utils.clip_grad_norm_(model.parameters(), clip)
         optimizer.step()
-        sums = {name: sums.get(name, 0) + value.detach() for name, value in logs.items()}
-
-        done, now = step + 1, time.monotonic()
-        is_tenth = done * 10 // updates > step * 10 // updates
-        if done % args.log_every and not is_tenth:
-            continue
-        values = {name: total.item() / (done - logged) for name, total in sums.items()}
-        bar.set_postfix(loss=values["loss"])
-        run.log(stage, done, values | {"samples_per_s": args.batch_size * (done - logged) / (now - log_time)})
-        if is_tenth and (found := probe()):
-            run.log(stage, done, found)
-        if done == updates or now - save_time > 60 * args.checkpoint_minutes:
-            state = {"model": model.state_dict(), "step": done, "seconds": now - begin}
-            run.save(stage, state | ({"optimizer": optimizer.state_dict()} if done < updates else {}))
-            save_time = now
-        sums, logged, log_time = {}, done, time.monotonic()
+        progress.log_and_save(step, logs)
     model.eval()
 
 
 def laptop_stages() -> DecodeFirst:
     """The methods' policy with --decode-first, and its training."""
-    return DecodeFirst(HistoryPolicy, TRUNKS, ActionDecoder, orthogonal_init, train)
+    return DecodeFirst(HistoryPolicy, TRUNKS, ActionDecoder, orthogonal_init, train, script=globals())

@@ -55,4 +55,11 @@ def __getattr__(name: str) -> Any:
     script, _, stage = name.rpartition(".")
     if not script:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(importlib.import_module(script).laptop_stages(), stage)
+    stages = importlib.import_module(script).laptop_stages
+
+    @functools.wraps(getattr(stages(), stage))
+    def call(*positional: Any, **keywords: Any) -> Any:
+        # Through the class: the script may by now hold a replacement, which is what calls this.
+        return getattr(type(stages()), stage)(stages(), *positional, **keywords)
+
+    return call

@@ -9,5 +9,6 @@ frame_cache.py    a frozen network's outputs, computed once for LAOF and LAPO-Sl
 blocks.py         the paper's building blocks, for callers that have none
 edits.py          what a run says about its networks, and about edits that it does not use
 probes.py         when a run probes its latent actions, and on recordings each action column
+progress.py       how a training loop resumes, logs and saves
 help_page.py      --help in groups
 """

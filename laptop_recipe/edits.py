@@ -55,7 +55,7 @@ def reachable(tree: ast.Module, flags: dict[str, Any], unbuilt: set[str]) -> set
     called = {node.attr for node in ast.walk(tree) if isinstance(node, ast.Attribute)}
     methods = {node for owner in tree.body if isinstance(owner, ast.ClassDef) for node in owner.body}
     live: set[ast.AST] = {tree}
-    names = {*dir(nn.Module), "policy_and_decoder"}  # torch and trained/loading.py call these
+    names = {*dir(nn.Module), "policy_and_decoder", "decode_videos", "clone_actions"}  # other files call these
 
     def may_run(node: ast.AST) -> bool:
         if not isinstance(node, DEFINITIONS):

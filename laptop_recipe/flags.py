@@ -106,11 +106,15 @@ WARP_SUITES = {  # a linear probe reads more from a wide z, but needs more label
 }
 
 
-def preset(env: str, lam: dict[str, Any], suites: dict[str, Any]) -> dict[str, Any]:
-    """What --laptop changes on a task. lam, suites: a method's own changes, everywhere and by suite."""
-    changes = LAPTOP | lam | {"crop": False}  # outside the Control Suite it would cut off objects
+def preset(env: str, lam: dict[str, Any], suites: dict[str, Any], script: dict | None = None) -> dict[str, Any]:
+    """What --laptop changes on a task. lam, suites: a method's own changes, everywhere and by suite.
+
+    script: its globals, where LAPTOP, LAPTOP_DCS and LAPTOP_DMW may be replaced.
+    """
+    tables = globals() | (script or {})
+    changes = tables["LAPTOP"] | lam | {"crop": False}  # outside the Control Suite it would cut off objects
     if env in TASKS:
-        changes |= (LAPTOP_DMW if is_meta_world(env) else LAPTOP_DCS) | suites.get(TASKS[env].suite, {})
+        changes |= tables["LAPTOP_DMW" if is_meta_world(env) else "LAPTOP_DCS"] | suites.get(TASKS[env].suite, {})
     return changes
 
 

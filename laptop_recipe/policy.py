@@ -23,6 +23,8 @@ from laptop_recipe.cloning import Latents
 from laptop_recipe.edits import print_networks
 from laptop_recipe.foreground import Foreground
 
+STAGES = ("decode_videos", "clone_actions")
+
 
 class HistoryPolicy(nn.Module):
     """The policy of --decode-first: it encodes each frame on its own, and an MLP reads the last --history codes.
@@ -81,6 +83,10 @@ class DecodeFirst:
     init: Callable[[nn.Module], None]
     train: Callable[..., None]
     train_decoder: Callable[..., None] | None = None
+    script: dict | None = None  # its globals, where either stage may be replaced
+
+    def __post_init__(self) -> None:
+        vars(self).update({name: stage for name, stage in (self.script or {}).items() if name in STAGES})
 
     def policy(self, args: Any, box: list[int], action_dim: int) -> HistoryPolicy:
         if "trunks" not in inspect.signature(self.policy_class).parameters:  # a user's class may choose its own

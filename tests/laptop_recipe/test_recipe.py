@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from unittest import mock
 
 import numpy as np
 import preset_runs
@@ -15,7 +16,9 @@ import torch
 from checkout import ROOT
 from research import edit, python
 
+import lapo
 import masklam
+from baselines import skeleton
 from common import evaluation, pictures
 from common.cli import UserError, read_json
 from common.data import Dataset
@@ -127,3 +130,19 @@ def test_without_actions_a_run_says_why_it_ends(preset, capsys):
         output = capsys.readouterr().out
         assert "a policy needs actions" in output and ("is finished" in output) == is_finished
     assert any(Path("runs").rglob("policy.pt")) == (preset == "--quick")
+
+
+@pytest.mark.parametrize(("name", "env"), [("LAPTOP", "mine"), ("LAPTOP_DCS", "cheetah-run"), ("LAPTOP_DMW", "push")])
+def test_a_program_replaces_a_table_in_one_script(name, env):
+    with mock.patch.object(masklam, name, getattr(masklam, name) | {"history": 5}):
+        assert masklam.defaults(env, False, True).history == 5 != lapo.defaults(env, False, True).history
+
+
+@pytest.mark.parametrize(
+    ("script", "owner", "stage"),
+    [("lapo", lapo, "decode_videos"), ("lapo", lapo, "clone_actions"), ("baselines.bc", skeleton, "clone_actions")],
+)
+def test_a_program_wraps_a_stage_in_its_script(script, owner, stage):
+    with mock.patch.object(owner, stage, wraps=getattr(owner, stage)) as wrapper:
+        preset_runs.run(script, "laptop", "push")
+    assert wrapper.call_count == 1 and any(Path("runs").rglob("policy-40.pt"))
