@@ -4,6 +4,7 @@ import ctypes
 import gc
 import os
 import sys
+import time
 from pathlib import Path
 
 import planted
@@ -28,6 +29,11 @@ LONGEST = ("test_compatibility.py", "test_compile.py", *LONGEST)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """The files that take longest go first, so that no process waits for one in the end."""
     items.sort(key=lambda item: (*LONGEST, item.path.name).index(item.path.name))
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if item.get_closest_marker("slow") and time.time() > float(os.environ.get("SLOW_TESTS_DEADLINE", "inf")):
+        pytest.skip("CI's time is up on this processor; `make test-all` runs it")
 
 
 def pytest_collection_finish() -> None:

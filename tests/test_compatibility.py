@@ -45,15 +45,19 @@ COPY_FLAGS = {
 }
 
 
-@pytest.fixture(
-    scope="module", params=[*(pytest.param(commit, marks=pytest.mark.slow) for commit in RELEASES[:-1]), RELEASES[-1]]
-)
+SLOW_RELEASES = [
+    pytest.param(commit, marks=[pytest.mark.slow, *[pytest.mark.exhaustive] * (commit not in old_versions.FORMATS)])
+    for commit in RELEASES
+]
+
+
+@pytest.fixture(scope="module", params=[*SLOW_RELEASES[:-1], RELEASES[-1]])
 def source(request, tmp_path_factory) -> Path:
     """The files of a release."""
     return old_versions.export(request.param, tmp_path_factory.mktemp("source"))
 
 
-@pytest.fixture(scope="module", params=[pytest.param(commit, marks=pytest.mark.slow) for commit in RELEASES])
+@pytest.fixture(scope="module", params=SLOW_RELEASES)
 def written(request, tmp_path_factory) -> Path:
     return old_versions.write(request.param, tmp_path_factory.mktemp("release"))
 

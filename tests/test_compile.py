@@ -56,7 +56,14 @@ def losses(runs="runs"):
 
 @pytest.mark.parametrize(
     ("script", "preset", "flags", "task"),
-    [*((*case, task) for case in CASES for task in SUITES), *((*case, "planted") for case in OTHER_FLAGS)],
+    [
+        *(
+            pytest.param(*case, task, marks=[pytest.mark.exhaustive] * (task == "push" or "quick" in case))
+            for case in CASES
+            for task in SUITES
+        ),
+        *((*case, "planted") for case in OTHER_FLAGS),
+    ],
 )
 def test_each_stage_is_one_graph_that_inductor_lowers(script, preset, flags, task, monkeypatch):
     graphs = []
