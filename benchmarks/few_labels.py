@@ -80,6 +80,17 @@ def python(command: str, *flags: object, **options: Any) -> int:
     return subprocess.run([sys.executable, *shlex.split(command), *map(str, flags)], **options).returncode
 
 
+def run_logged(log: Path, command: str, *flags: object) -> list[str]:
+    """Runs a script on one thread, and returns the lines of its log. UserError with the last one if it fails."""
+    log.parent.mkdir(parents=True, exist_ok=True)
+    with open(log, "w") as file:
+        code = python(command, *flags, stdout=file, stderr=file, env=os.environ | {"OMP_NUM_THREADS": "1"})
+    lines = log.read_text(errors="replace").splitlines(keepends=True)
+    if code:
+        raise UserError(f"{log}: exit code {code}: {''.join(lines[-1:]).strip()}")
+    return lines
+
+
 def prepare(args: Args, dataset: str) -> None:
     """Makes a dataset and its masks. On failure the script has already said why."""
     data_dir, env = locate(args.data_dir, dataset)
@@ -116,15 +127,8 @@ def train(args: Args, dataset: str, method: str, seed: int) -> list[dict[str, An
     flags = ["--data-dir", data_dir, "--runs-dir", runs_dir, "--num-labels", *labels.values()]
 
     log = args.runs_dir / "logs" / f"{dataset}_{method}_{seed}.log"
-    log.parent.mkdir(parents=True, exist_ok=True)
     print(f"training: {log}", flush=True)
-    environment = os.environ | {"OMP_NUM_THREADS": "1"}
-    with open(log, "w") as file:
-        code = python(command, *flags, stdout=file, stderr=file, env=environment)
-    lines = log.read_text(errors="replace").splitlines(keepends=True)
-    if code:
-        raise UserError(f"{log}: exit code {code}: {''.join(lines[-1:]).strip()}")
-    sys.stdout.writelines(line for line in lines if line.startswith(NOTICE))
+    sys.stdout.writelines(line for line in run_logged(log, command, *flags) if line.startswith(NOTICE))
 
     (path,) = runs_dir.glob(f"*/{env}/{method}/seed{seed}/result.json")
     rows = []
@@ -149,13 +153,13 @@ def measurements(result: dict[str, Any], count: int) -> dict[str, Any]:
     }
 
 
-def table(rows: list[dict[str, Any]]) -> str:
+def cell(rates: pd.Series) -> str:
     """Success in percent: the mean over seeds, and each seed's."""
+    seeds = ", ".join(f"{100 * rate:.0f}" for rate in rates)
+    return f"{100 * rates.mean():.0f} ({seeds})" if len(rates) > 1 else seeds
 
-    def cell(rates: pd.Series) -> str:
-        seeds = ", ".join(f"{100 * rate:.0f}" for rate in rates)
-        return f"{100 * rates.mean():.0f} ({seeds})" if len(rates) > 1 else seeds
 
+def table(rows: list[dict[str, Any]]) -> str:
     runs = pd.DataFrame(rows).sort_values("seed", kind="stable")
     runs["labelled episodes"] = [str(episodes or "all") for episodes in runs.episodes]
     cells = runs.pivot_table("success_rate", ["dataset", "labelled episodes"], "method", cell, sort=False)

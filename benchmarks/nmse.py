@@ -73,20 +73,26 @@ def probe_of_play(run: Path) -> dict[str, Any]:
     return {f"k={k}": at_offset(k) for k in (0, 1, args.max_offset)}
 
 
+def make_data(folders: ten_episodes.Args, env: str, command: str, davis_dir: Path) -> float:
+    """Makes a task's dataset and masks, or checks the finished dataset. Returns the masks' IoU."""
+    quality = folders.data_dir / env / "sam.quality.json"
+    ten_episodes.execute(folders, env, "data", command + " --check" * quality.exists(), "--davis-dir", davis_dir)
+    if not quality.exists():
+        ten_episodes.prepare(folders, env)
+    return read_json(quality)["test/distractor"]["iou"]
+
+
 def measure(args: Args, task: str) -> dict[str, dict[str, Any]]:
     """Makes a task's dataset and masks, and trains stage 1 of each method. Returns their records."""
     is_play = task == "play"
     env, inner = (ten_episodes.PLAY_TASK, "play") if is_play else (task, "")
     folders = ten_episodes.Args(data_dir=args.data_dir / inner, runs_dir=args.runs_dir / inner, distill=task in DCS)
     data = f"{DATA} {CONTROL_SUITE if task in DCS else META_WORLD}" + " --expert play" * is_play
-    quality = folders.data_dir / env / "sam.quality.json"
-    ten_episodes.execute(folders, env, "data", data + " --check" * quality.exists(), "--davis-dir", args.davis_dir)
-    if not quality.exists():
-        ten_episodes.prepare(folders, env)
+    mask_iou = make_data(folders, env, data, args.davis_dir)
     records: dict[str, dict[str, Any]] = {}
     for method in args.methods:
         run = ten_episodes.train(folders, env, method, 1, f"{METHODS[method]} {STAGE_1} {PLAY_FLAGS * is_play}")
-        records[method] = collect.describe(run) | {"mask_iou": read_json(quality)["test/distractor"]["iou"]}
+        records[method] = collect.describe(run) | {"mask_iou": mask_iou}
         if is_play:
             records[method]["probe"] = probe_of_play(run)
     return records

@@ -56,14 +56,10 @@ def measure(args: Args, task: str) -> dict[str, Any]:
     """Makes a task's dataset and masks, and trains the policies. Returns their records."""
     env, inner = ("cheetah-run", task) if task == NOISY_CHEETAH else (task, "")
     folders = ten_episodes.Args(data_dir=args.data_dir / inner, runs_dir=args.runs_dir / inner, distill=env in DCS)
-    quality = folders.data_dir / env / "sam.quality.json"
-    is_new, start = not quality.parent.exists(), core_minutes()
-    command = data_command(task) + " --check" * quality.exists()
-    ten_episodes.execute(folders, env, "data", command, "--davis-dir", args.davis_dir)
-    if not quality.exists():
-        ten_episodes.prepare(folders, env)
+    is_new, start = not (folders.data_dir / env).exists(), core_minutes()
+    mask_iou = nmse.make_data(folders, env, data_command(task), args.davis_dir)
     records: dict[str, Any] = {"data_core_minutes": core_minutes() - start} if is_new else {}
-    records["mask_iou"] = read_json(quality)["test/distractor"]["iou"]
+    records["mask_iou"] = mask_iou
     transitions = len(Dataset(folders.data_dir, env, "train").transitions)
     scripts = {"inferred": "masklam.py", "true": f"-m baselines.bc --num-labels {transitions}"}
     for actions in args.actions:

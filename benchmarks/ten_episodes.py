@@ -10,10 +10,6 @@ Rerun the same command to resume. Every run has one thread, and a log in <runs-d
 from __future__ import annotations
 
 import itertools
-import os
-import shlex
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
@@ -23,7 +19,7 @@ from typing import Any
 import pandas as pd
 import tyro
 
-from benchmarks.few_labels import count_labels
+from benchmarks.few_labels import cell, count_labels, run_logged
 from common import pictures
 from common.cli import UserError, read_json, start_script, write_json
 from common.data import Dataset
@@ -110,14 +106,8 @@ def seeds_and_tasks(args: Args) -> list[tuple[int, str]]:
 def execute(args: Args, task: str, name: str, command: str, *flags: object) -> None:
     """Runs a script on a task's dataset, with its output in a log. UserError with its last line if it fails."""
     log = args.runs_dir / "logs" / f"{task}_{name}.log"
-    log.parent.mkdir(parents=True, exist_ok=True)
     print(f"running: {log}", flush=True)
-    words = [*shlex.split(command), "--env", task, "--data-dir", str(args.data_dir), *map(str, flags)]
-    environment = os.environ | {"OMP_NUM_THREADS": "1"}
-    with open(log, "w") as file:
-        code = subprocess.run([sys.executable, *words], stdout=file, stderr=file, env=environment).returncode
-    if code:
-        raise UserError(f"{log}: exit code {code}: {''.join(log.read_text(errors='replace').splitlines()[-1:])}")
+    run_logged(log, command, "--env", task, "--data-dir", args.data_dir, *flags)
 
 
 def train(args: Args, task: str, variant: str, seed: int, command: str) -> Path:
@@ -203,12 +193,6 @@ def measure(args: Args, task: str, labels: str, episodes: int, seed: int, latent
         "keypoint_probe": result["keypoints"],
         "core_minutes": result["core_minutes"],
     }
-
-
-def cell(rates: pd.Series) -> str:
-    """Success in percent: the mean, and each seed's."""
-    seeds = ", ".join(f"{100 * rate:.0f}" for rate in rates)
-    return f"{100 * rates.mean():.0f} ({seeds})" if len(rates) > 1 else seeds
 
 
 def table(runs: pd.DataFrame) -> str:

@@ -396,7 +396,7 @@ def test_the_benchmarks_commands_are_understood(command):
 
 def test_benchmark_from_rendering_to_table_and_video(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(ROOT)
-    shortcuts.run_scripts_here(monkeypatch, ten_episodes)
+    shortcuts.run_scripts_here(monkeypatch)
     sizes = "--episode-length 20 --train-transitions 60 --test-transitions 20 --num-videos 1 --workers 1"
     monkeypatch.setattr(ten_episodes, "DATA", f"{ten_episodes.DATA} {sizes}")
     schedule = "--keypoints-updates 2 --policy-updates 2 --eval-episodes 1 --eval-steps 3"

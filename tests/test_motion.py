@@ -16,7 +16,7 @@ from tiny_runs import DECODE_FIRST, MOTION
 import export_latents
 import label_actions
 import masklam
-from benchmarks import nmse, ten_episodes
+from benchmarks import nmse
 from common import evaluation
 from common.cli import UserError, read_json
 from common.data import Dataset
@@ -160,7 +160,7 @@ def test_the_curve_of_a_wide_z_is_not_drowned_by_its_dimensions(data_dir):
 @pytest.mark.slow
 def test_the_benchmark_from_rendering_to_its_record(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(ROOT)
-    shortcuts.run_scripts_here(monkeypatch, ten_episodes)
+    shortcuts.run_scripts_here(monkeypatch)
     monkeypatch.setattr(nmse, "ThreadPoolExecutor", shortcuts.local_pool)  # an OpenGL context belongs to its thread
     sizes = "--episode-length 40 --train-transitions 120 --test-transitions 40"
     monkeypatch.setattr(nmse, "META_WORLD", f"{sizes} --backgrounds synthetic --num-videos 1")

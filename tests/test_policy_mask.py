@@ -200,7 +200,7 @@ def test_the_benchmarks_table_has_a_mean_only_of_whole_suites():
 @pytest.mark.slow
 def test_the_benchmark_runs(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(ROOT)
-    shortcuts.run_scripts_here(monkeypatch, ten_episodes)
+    shortcuts.run_scripts_here(monkeypatch)
     small = "--backgrounds synthetic --num-videos 1 --train-transitions 24 --test-transitions 12 --episode-length 12"
     monkeypatch.setattr(nmse, "META_WORLD", small)
     train = ten_episodes.train

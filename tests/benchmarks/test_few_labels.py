@@ -32,7 +32,7 @@ def test_table_averages_seeds():
 @pytest.mark.slow
 def test_from_rendering_to_table_and_video(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(ROOT)
-    shortcuts.run_scripts_here(monkeypatch, few_labels)
+    shortcuts.run_scripts_here(monkeypatch)
     sizes = (
         "--image-size 32 --episode-length 12 --train-transitions 36 --test-transitions 12 --num-videos 1 --workers 1"
     )

@@ -82,5 +82,5 @@ def python(command: list[str], stdout=None, stderr=None, env=None) -> subprocess
     return subprocess.CompletedProcess(command, 0)
 
 
-def run_scripts_here(monkeypatch, benchmark) -> None:
-    monkeypatch.setattr(benchmark, "subprocess", SimpleNamespace(run=python))
+def run_scripts_here(monkeypatch) -> None:
+    monkeypatch.setattr("benchmarks.few_labels.subprocess", SimpleNamespace(run=python))
