@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import json
-
 import pandas as pd
 
+from common.cli import read_json
 from reports.paper import DCS, DMW, PAPER, SEEDS, SUITES
 
 
@@ -27,7 +26,7 @@ def with_suites(tasks: pd.DataFrame, by: list[str]) -> pd.DataFrame:
 
 def paper_numbers(metric: str, tasks: pd.DataFrame) -> pd.DataFrame:
     """The paper's numbers of these tasks, in the same form."""
-    table = json.loads(PAPER.read_text())["nmse" if metric == "nmse" else "return"]
+    table = read_json(PAPER)["nmse" if metric == "nmse" else "return"]
     numbers = pd.json_normalize(table, sep="/").iloc[0]  # of dcs/distractor/LAPO/cheetah-run and so on
     rows = pd.DataFrame([name.split("/")[1:] for name in numbers.index], columns=["render", "method", "env"])
     rows["render"] = rows.render.map({"distractor": "distractors", "vanilla": "clean"})

@@ -134,9 +134,8 @@ def scene_of(policy: object) -> Scene | None:
         return None
     is_still = ~saliency.has_video
     is_exact = not saliency.noise
-    if (
-        is_exact
-    ):  # where the agent mostly rests, the scene has its color: one that moves, and is too common to weigh much
+    # Where the agent mostly rests, the scene has its color: one that moves, and is too common to weigh much.
+    if is_exact:
         is_still &= (saliency.foreground[saliency.still] < 0.5) | (saliency.weight[saliency.still] > 0.02)
     scene = Scene(saliency.still_color.cpu().numpy(), is_still.cpu().numpy(), is_exact)
     return scene if len(scene.pixels) > 0.05 * scene.size**2 else None
@@ -147,7 +146,7 @@ def finished_budget(folder: Path, num_labels: int | None) -> int:
     result = read_json(folder / "result.json")
     budgets = sorted(int(name.removeprefix("policy-")) for name in result if name.startswith("policy-"))
     if not budgets:
-        raise UserError(f"{folder} has no finished policy; it needs actions, and a run through all stages")
+        raise UserError(f"{folder} has no finished policy; it needs actions, and a whole run (methods: --stages all)")
     count = budgets[-1] if num_labels is None else num_labels
     if count not in budgets:
         raise UserError(f"{folder} has no policy for {count} labels, only for {budgets}")

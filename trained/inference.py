@@ -19,6 +19,7 @@ from common.evaluation import history_of
 from extras import aligned
 from extras.scene import Scene
 from segmentation.student import Student, load_student
+from trained.control import finished_budget
 from trained.global_state import keep_global_state
 from trained.loading import find_run, load_actor, load_run
 
@@ -131,13 +132,7 @@ class TrainedRun:
     def _policy_and_decoder(self) -> Callable[[Tensor], Tensor]:
         if not self._settings["data.action_dim"]:
             raise UserError(f"{self.folder} has no action decoder, since its dataset has no actions")
-        result = read_json(self.folder / "result.json")
-        budgets = sorted(int(name.removeprefix("policy-")) for name in result if name.startswith("policy-"))
-        if not budgets:
-            raise UserError(f"{self.folder} has no finished policy; run its command again with --stages all")
-        count = budgets[-1] if self._num_labels is None else self._num_labels
-        if count not in budgets:
-            raise UserError(f"{self.folder} has no action decoder for {count} labels, only for {budgets}")
+        count = finished_budget(self.folder, self._num_labels)
         return load_actor(self.folder, self.script, self.args, count, self.device)
 
     @cached_property

@@ -47,9 +47,6 @@ def saved_package(folder: Path, others: Collection[str] = ()) -> Iterator[None]:
     def unload() -> dict[str, ModuleType]:
         return {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] in names}
 
-    if not names:
-        yield
-        return
     current = unload()
 
     def find_spec(name: str, *_: Any) -> ModuleSpec | None:
