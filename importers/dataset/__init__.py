@@ -144,11 +144,10 @@ def source_shapes(episodes: list[Recording]) -> list[tuple[int, ...]]:
 
 def has_same_episodes(plan: Plan, folder: Path, meta: dict[str, Any]) -> bool:
     listing = folder / "episodes.csv"
-    shards = meta["added"][0]["first_shards"] if "added" in meta else meta.get("shards")
     listed = listing.read_bytes() if listing.exists() else plan.listing
-    return shards == plan.meta["shards"] and plan.listing == (
-        listed[: len(plan.listing)] if "added" in meta else listed
-    )
+    if "added" in meta:
+        return meta["added"][0]["first_shards"] == plan.meta["shards"] and listed.startswith(plan.listing)
+    return meta.get("shards") == plan.meta["shards"] and listed == plan.listing
 
 
 def has_same_content(plan: Plan, meta: dict[str, Any], args: Settings) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from collections import defaultdict
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
@@ -16,7 +16,7 @@ from common.cli import UserError, open_hdf5
 from extras.sources import UNKNOWN_FRAME, episode_lengths
 from importers.actions import is_finite
 from importers.dataset.sources import fingerprints, frame_sources, shard_paths
-from importers.recordings import SPLITS, Recording, Settings, decoded
+from importers.recordings import SPLITS, Recording, Settings, frames_of
 
 MAX_NAMED = 5
 SAMPLES = 6
@@ -105,9 +105,7 @@ class Held:
 
         @functools.cache
         def thumbnail_of(number: int) -> np.ndarray:
-            one = slice(number, number + 1)
-            part = replace(recording, times=recording.times[one], frames=recording.frames[one], action=np.empty((1, 0)))
-            return thumbnail(media.as_square(next(decoded(part)), args.size, args.fit))
+            return thumbnail(media.as_square(next(frames_of(recording, np.array([number]))), args.size, args.fit))
 
         if recording.fingerprint in self.names:
             return self.names[recording.fingerprint]

@@ -54,12 +54,10 @@ def frame_sources(folder: Path, split: str, shard_count: int | None = None) -> S
         from compat.replay import replay  # only for old datasets: it needs the readers
 
         frame[:], time[:] = (values[: len(frame)] for values in replay(folder, meta, listing, split))
-    start = 0
-    for shard, each in zip(shards, by_shard):
-        here = slice(start, start + sum(each))
+    starts = np.cumsum([0, *map(sum, by_shard)])
+    for shard, start, end in zip(shards, starts, starts[1:]):
         if (path := source_file(shard)).exists():
             with media.naming(path), np.load(path) as stored:
-                frame[here] = stored["frame"]
-                time[here] = stored["time"]
-        start = here.stop
+                frame[start:end] = stored["frame"]
+                time[start:end] = stored["time"]
     return Sources(np.array([row["recording"] for row in rows], object).repeat(lengths), frame, time)

@@ -186,16 +186,10 @@ def demos_in_file(path: Path, name: str, file: Any, args: Arrays) -> list[Demo]:
     """A file without episodes gives one demo without cameras, so that an error can list its arrays."""
     entries = stores.list_arrays(path, file)
     whole = Demo(path, "", name, layouts.find_layout(file, entries), [], [*entries], None, entries)
-    found = [
-        demo
-        for one in along_episode_axis(whole, file, args.episode_axis) or [whole]
-        for demo in (
-            demos_by_pattern(one, args.frames, args.action) if args.frames else demos_by_layout(one, args.camera)
-        )
-    ]
-    demos = sorted(
-        found, key=lambda demo: [media.natural_order(Path(part)) for part in (*demo.group.split("/"), *demo.stars)]
-    )
+    demos: list[Demo] = []
+    for one in along_episode_axis(whole, file, args.episode_axis) or [whole]:
+        demos += demos_by_pattern(one, args.frames, args.action) if args.frames else demos_by_layout(one, args.camera)
+    demos.sort(key=lambda demo: [media.natural_order(Path(part)) for part in (*demo.group.split("/"), *demo.stars)])
     if "mask/train" in entries and "mask/valid" in entries:  # robomimic's filter keys
         held_out = {f"data/{demo}" for demo in file["mask/valid"].asstr()[:]}
         for demo in demos:

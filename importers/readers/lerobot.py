@@ -67,10 +67,8 @@ def read_info(root: Path) -> dict[str, Any]:
         if missing := [key for key in ("codebase_version", "fps", "features") if not info.get(key)]:
             raise ValueError(f"it has no {missing[0]}; LeRobot v2 and v3 are supported")
         names = {name: flat_names(feature.get("names")) for name, feature in info["features"].items()}
-        return info | {
-            "features": {name: feature["dtype"] for name, feature in info["features"].items()},
-            "names": names,
-        }
+        dtypes = {name: feature["dtype"] for name, feature in info["features"].items()}
+        return info | {"features": dtypes, "names": names}
 
 
 def flat_names(names: Any) -> list[str]:
