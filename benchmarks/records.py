@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import subprocess
 import sys
 from importlib.metadata import version
 from pathlib import Path
@@ -12,14 +11,14 @@ from typing import Any
 import torch
 
 from common.device import machine
+from common.installation import code_version
 
 
 def origin(*packages: str) -> dict[str, Any]:
     """The command, commit and processor of this process, and the versions of `packages`."""
-    git = ["git", "-C", str(Path(__file__).parent), "describe", "--always", "--dirty", "--exclude=*"]
     return {
         "command": shlex.join(["python", *sys.orig_argv[1:]]),
-        "commit": subprocess.run(git, capture_output=True, text=True).stdout.strip(),
+        "commit": code_version(Path(__file__)),
         "machine": machine(torch.device("cpu")),
         "versions": {package: version(package) for package in packages},
     }

@@ -32,11 +32,10 @@ import tyro
 from benchmarks.records import origin
 from common.cli import start_script, write_arrays, write_json
 from common.data import THREADS, Batch, Dataset, ahead
+from common.installation import ROOT
 from common.memory_maps import WARM_BATCHES
 from common.run import machine, read_metrics
 from common.system import cpu_count
-
-ROOT = Path(__file__).parents[1]
 
 
 @dataclass
