@@ -47,6 +47,7 @@ from laptop_recipe.progress import Progress
 
 # isort: split
 # --- method: imports ---
+from laptop_recipe.keypoint_flow import Keypoints, KeypointWarp
 from laptop_recipe.networks import FrameCodes, PatchDecoder, WarpModel, newest_frame, whole_window, with_target
 
 # --- end method ---
@@ -110,6 +111,8 @@ class MethodArgs:
     """added: the IDM encodes each frame on its own, and an MLP reads the codes and their differences"""
     predict_later: bool = field(default=False, kw_only=True)
     """added: the FDM predicts o_{t+k} instead of o_{t+1}; action decoders read z at k = --max-offset"""
+    keypoint_flow: bool = field(default=False, kw_only=True)
+    """added, with --laptop, for recordings of robots: z is the motion of learned keypoints, which drive the warp"""
     lam_size: int | None = field(default=None, kw_only=True)
     """added: the IDM and FDM see larger frames averaged down to so many pixels, a multiple of 8"""
     max_offset: int = field(default=1, kw_only=True)
@@ -117,6 +120,7 @@ class MethodArgs:
 
     def __post_init__(self) -> None:
         flags.check_networks(self.lam_size, self.frame_codes, self.batch_size)
+        flags.check_keypoint_flow(self.keypoint_flow, self.warp, self.predict_later, self.latent_dim)
 
     # --- end method ---
     probe_size: int = 10_000
@@ -263,14 +267,17 @@ class LatentActionModel(nn.Module):
         self.args = args
         self.decoder_offset = args.max_offset if args.predict_later else 1  # k of the z that action decoders read
         size = min(size, args.lam_size or size)
-        if args.frame_codes:  # --laptop
+        if args.keypoint_flow:
+            self.idm, self.idm_input = Keypoints(3, args.idm_scale, args.latent_dim), whole_window
+        elif args.frame_codes:  # --laptop
             self.idm, self.idm_input = FrameCodes(3, args, size, trunks=TRUNKS), whole_window
         else:
             self.idm = Encoder(2 * 3 * 3, args.idm_scale, size, args.latent_dim, args.encoder)
             self.idm_input = both_stacks
         sizes = args.fdm_scale, size, args.latent_dim
         if args.warp:  # --laptop
-            self.fdm, self.fdm_input = WarpModel(*sizes), newest_frame
+            self.fdm = KeypointWarp(*sizes) if args.keypoint_flow else WarpModel(*sizes)
+            self.fdm_input = newest_frame
         else:
             self.fdm = ForwardModel(3 * 3, *sizes, args.encoder)
             self.fdm_input = current_stack
@@ -298,7 +305,7 @@ def model_inputs(batch: Batch, args: Args) -> Tensor:
 
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Mean squared error of the predicted next frame over all pixels (the paper's equation 1)."""
-    window = with_target(model_inputs(batch, args), args.predict_later)  # the paper's target is o_{t+1}
+    window = with_target(model_inputs(batch, args), args.predict_later, args.keypoint_flow)  # no change in the paper
     z = model.infer(window)
     prediction = model.predict(window, z)
     return {"loss": F.mse_loss(prediction.float(), window[:, NEXT])}

@@ -49,6 +49,7 @@ from laptop_recipe.progress import Progress
 # isort: split
 # --- method: imports ---
 from common.masks import dilate, occlusion, resize, unpack_masks
+from laptop_recipe.keypoint_flow import Keypoints, KeypointWarp
 from laptop_recipe.networks import FrameCodes, PatchDecoder, WarpModel, newest_frame, whole_window, with_target
 
 # --- end method ---
@@ -112,6 +113,8 @@ class MethodArgs:
     """added: the IDM encodes each frame on its own, and an MLP reads the codes and their differences"""
     predict_later: bool = field(default=False, kw_only=True)
     """added: the FDM predicts o_{t+k} instead of o_{t+1}; action decoders read z at k = --max-offset"""
+    keypoint_flow: bool = field(default=False, kw_only=True)
+    """added, with --laptop, for recordings of robots: z is the motion of learned keypoints, which drive the warp"""
     lam_size: int | None = field(default=None, kw_only=True)
     """added: the IDM and FDM see larger frames averaged down to so many pixels, a multiple of 8"""
     loss_mask: bool = True
@@ -139,6 +142,7 @@ class MethodArgs:
 
     def __post_init__(self) -> None:
         flags.check_networks(self.lam_size, self.frame_codes, self.batch_size)
+        flags.check_keypoint_flow(self.keypoint_flow, self.warp, self.predict_later, self.latent_dim)
         if self.input_mask:  # the mask is in the frames already
             self.loss_mask = self.mask_channel = False
 
@@ -291,14 +295,17 @@ class LatentActionModel(nn.Module):
         self.channels = 4 if args.mask_channel else 3  # that the networks see
         self.decoder_offset = args.max_offset if args.predict_later else 1  # k of the z that action decoders read
         size = min(size, args.lam_size or size)
-        if args.frame_codes:  # --laptop
+        if args.keypoint_flow:
+            self.idm, self.idm_input = Keypoints(self.channels, args.idm_scale, args.latent_dim), whole_window
+        elif args.frame_codes:  # --laptop
             self.idm, self.idm_input = FrameCodes(self.channels, args, size, trunks=TRUNKS), whole_window
         else:
             self.idm = Encoder(2 * 3 * self.channels, args.idm_scale, size, args.latent_dim, args.encoder)
             self.idm_input = both_stacks
         sizes = args.fdm_scale, size // args.fdm_reduction, args.latent_dim
         if args.warp:  # --laptop
-            self.fdm, self.fdm_input = WarpModel(*sizes), partial(newest_frame, with_mask=bool(args.predict_mask))
+            self.fdm = KeypointWarp(*sizes) if args.keypoint_flow else WarpModel(*sizes)
+            self.fdm_input = partial(newest_frame, with_mask=bool(args.predict_mask))
         else:
             self.fdm = ForwardModel(3 * self.channels, *sizes, 4 if args.predict_mask else 3, args.encoder)
             self.fdm_input = partial(current_stack, channels=self.channels, reduction=args.fdm_reduction)
@@ -353,7 +360,7 @@ def masked_error(prediction: Tensor, target: Tensor, mask: Tensor, norm: str) ->
 
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Equation 3: |M_{t+1} (FDM(o_t, z) - o_{t+1})|^2 / |M_{t+1}|, where z = IDM(o_t, o_{t+k})."""
-    window = with_target(model_inputs(batch, args), args.predict_later)  # the paper's target is o_{t+1}
+    window = with_target(model_inputs(batch, args), args.predict_later, args.keypoint_flow)  # no change in the paper
     z = model.infer(window)
     prediction, predicted_mask = model.predict(window, z).float().tensor_split([3], dim=1)
     target, mask = window[:, NEXT].split([3, 1], dim=1)

@@ -48,7 +48,9 @@ VIEWS = ("front", "side")
 TILED_BOXES = {"push": "42 0 82 39 --box 47 64 75 102", "pick-and-place": "44 0 84 41 --box 51 64 128 104"}
 LATENTS = "--laptop --stages lam --probe-size 10 --batch-size 16 --lam-updates 1500"
 LAPTOP_LATENTS = "--laptop --stages lam"
-Labels = Literal["learned", "pose", "MaskLAM", "MaskLAM-laptop", "IDM-laptop", "play", "play+ten", "alone", "true"]
+KEYPOINT_LATENTS = f"{LAPTOP_LATENTS} --keypoint-flow --lam-lr 0.01 --batch-size 16 --lam-updates 2000"
+LatentLabels = Literal["MaskLAM", "MaskLAM-laptop", "MaskLAM-keypoints"]
+Labels = Literal["learned", "pose", LatentLabels, "IDM-laptop", "play", "play+ten", "alone", "true"]
 
 
 @dataclass
@@ -58,7 +60,7 @@ class Args:
     """what the policies clone. learned, pose, MaskLAM: actions inferred from ten labelled episodes by that code or z;
     MaskLAM-laptop: by the z of the whole --laptop schedule, trained once for all seeds; IDM-laptop: by a supervised IDM
     with its encoder and masks; play: by the learned code from a minute of random play; alone: only the ten episodes;
-    true: all true actions"""
+    true: all true actions; MaskLAM-keypoints: as MaskLAM-laptop, with the recipe for recordings"""
     seeds: tuple[int, ...] = (1, 2, 3)
     """of the weights, the choice of labelled episodes and the rollouts"""
     cameras: tuple[str, ...] = ("none",)
@@ -156,6 +158,8 @@ def infer_actions(args: Args, source: str, seed: int) -> str:
         flags += ["--latents", str(train_latents(args, LATENTS, "z", seed))]
     elif source == "MaskLAM-laptop":
         flags += ["--latents", str(train_latents(args, LAPTOP_LATENTS, "laptop", 1))]
+    elif source == "MaskLAM-keypoints":
+        flags += ["--latents", str(train_latents(args, KEYPOINT_LATENTS, "keypoints", 1))]
     else:
         flags += ["--code", "pose" if source == "pose" else "learned"]
     if source.startswith("play"):

@@ -24,9 +24,10 @@ DEFAULTS = Args(name="laptop-idm", updates=600)
 class LaptopIDM(nn.Module):
     """MaskLAM's IDM and action decoder, to be trained end to end."""
 
-    def __init__(self, dataset: Dataset) -> None:
+    def __init__(self, dataset: Dataset, keypoint_flow: bool = False) -> None:
         super().__init__()
         self.args = masklam.defaults(dataset.env, quick=False, laptop=True)
+        self.args.keypoint_flow = keypoint_flow
         self.model = masklam.LatentActionModel(self.args, dataset.image_size, dataset.meta["action_dim"])
         self.decoder = masklam.ActionDecoder(self.args.latent_dim, dataset.meta["action_dim"])
 

@@ -1,7 +1,7 @@
 """What is ours and the same for all methods. A run saves these files with its script.
 
 flags.py          the flags that each script's Args inherits, and the preset --laptop
-networks.py       its networks of stage 1; laof_networks.py has LAOF's
+networks.py       its networks of stage 1; laof_networks.py has LAOF's, and keypoint_flow.py those for recordings
 policy.py         its policy, and stages 2 and 3 with --decode-first
 cloning.py        the batches of these stages
 foreground.py     the policy's input with --policy-mask

@@ -82,7 +82,7 @@ class LaptopFlags:
 # With those of stage 1, which only some scripts declare.
 RECIPE_FLAGS = {field.name for field in fields(LaptopFlags)}
 RECIPE_FLAGS |= {"warp", "frame_codes", "predict_later", "lam_size", "lam_weight_decay", "idm_mask"}
-RECIPE_FLAGS |= {"flow_transitions", "dino_blocks", "standardize_features", "latent_gelu"}
+RECIPE_FLAGS |= {"flow_transitions", "dino_blocks", "standardize_features", "latent_gelu", "keypoint_flow"}
 
 LAPTOP = {"encoder": "patch", "decode_first": True, "history": 8, "crop": True, "cpu_bfloat16": True}
 LAPTOP |= {"batch_size": 64, "lam_updates": 3000, "lam_lr": 2e-3, "decoder_updates": 8000, "num_labels": (20_000,)}
@@ -124,3 +124,10 @@ def check_networks(lam_size: int | None, frame_codes: bool, batch_size: int) -> 
         raise UserError(f"--lam-size {lam_size}: must be a positive multiple of 8")
     if frame_codes and batch_size < 2:
         raise UserError(f"--batch-size {batch_size}: the batch norm of --frame-codes needs at least 2")
+
+
+def check_keypoint_flow(is_on: bool, warp: bool, predict_later: bool, latent_dim: int) -> None:
+    if is_on and not (warp and predict_later and latent_dim % 8 == 0):
+        raise UserError(
+            "--keypoint-flow needs --laptop's --warp and --predict-later, and a --latent-dim divisible by 8"
+        )

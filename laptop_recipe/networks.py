@@ -12,10 +12,29 @@ from torch import Tensor, nn
 from laptop_recipe.blocks import TRUNKS
 
 CURRENT, NEXT, LATER = slice(0, 3), 3, slice(-3, None)  # of a window, as in the scripts
+SEEN = (0, 2, -3, -1)  # by --keypoint-flow: the frames t-2, t, t+k-2 and t+k
 
 
-def with_target(window: Tensor, predict_later: bool) -> Tensor:
+def pixel_centers(size: int, device: torch.device) -> Tensor:
+    """x and y from -1 to 1, (2, size, size)."""
+    centers = (2 * torch.arange(size, device=device) + 1) / size - 1
+    return torch.stack(torch.meshgrid(centers, centers, indexing="xy"))
+
+
+def random_views(window: Tensor, strength: float = 0.06) -> Tensor:
+    """Shifts, zooms and rotates each seen frame of (B, F, C, H, W), in place. Keypoints must then follow their part."""
+    x, y = pixel_centers(window.shape[-1], window.device)
+    for frame in SEEN:
+        right, down, zoom, turn = strength * (2 * torch.rand(4, len(window), 1, 1, device=window.device) - 1)
+        sources = torch.stack([(1 + zoom) * x - turn * y + right, turn * x + (1 + zoom) * y + down], dim=-1)
+        window[:, frame] = F.grid_sample(window[:, frame], sources, padding_mode="border", align_corners=False)
+    return window
+
+
+def with_target(window: Tensor, predict_later: bool, augment: bool = False) -> Tensor:
     """The windows (B, F, C, H, W) with the FDM's target at NEXT: o_{t+1} as it is, or o_{t+k}, written in place."""
+    if augment:
+        window = random_views(window)
     if predict_later:
         window[:, NEXT] = window[:, -1]
     return window

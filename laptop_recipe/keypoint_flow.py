@@ -1,0 +1,51 @@
+"""Stage 1 with --keypoint-flow, for recordings of a robot: z is the position and motion of learned keypoints.
+
+Such a z is nearly linear in the agent's motion, so a decoder from a few labelled episodes also holds for other poses.
+"""
+
+from __future__ import annotations
+
+import torch
+import torch.nn.functional as F
+from torch import Tensor, nn
+
+from laptop_recipe.networks import SEEN, WarpModel, pixel_centers
+
+MOTION_GAIN = 10  # makes the keypoints' steps about as large as their positions
+
+
+class Keypoints(nn.Sequential):
+    """The IDM: windows (B, F, in_channels, H, W) to z (B, d_z), the points at t and their steps between SEEN frames."""
+
+    def __init__(self, in_channels: int, scale: int, latent_dim: int) -> None:
+        width = 16 * scale
+        convolutions = [nn.Conv2d(in_channels, width, 4, stride=4, bias=False)]
+        convolutions += [nn.Conv2d(width, width, 3, padding=gap, dilation=gap, bias=False) for gap in (1, 2)]
+        layers = [layer for each in convolutions for layer in (each, nn.BatchNorm2d(width), nn.ReLU())]
+        super().__init__(*layers, nn.Conv2d(width, latent_dim // 8, 1))
+
+    def forward(self, window: Tensor) -> Tensor:
+        frames = torch.cat([window[:, frame] for frame in SEEN])
+        scores = super().forward(frames.contiguous(memory_format=torch.channels_last)).float()
+        cells = pixel_centers(scores.shape[-1], scores.device).flatten(1)
+        # Sums, here and below: autocast would round a matrix product by as much as a slow agent moves.
+        points = (scores.flatten(2).softmax(2)[:, :, None] * cells).sum(3).view(len(SEEN), len(window), -1)
+        return torch.cat([points[1], *(MOTION_GAIN * points.diff(dim=0))], dim=1)
+
+
+class KeypointWarp(WarpModel):
+    """The FDM: each pixel moves with the nearest keypoints, and WarpModel's flow adds what they cannot express."""
+
+    units = 256
+
+    def __init__(self, scale: int, size: int, latent_dim: int) -> None:
+        super().__init__(scale, size, latent_dim)
+        self.sharpness = nn.Parameter(torch.zeros(latent_dim // 8, 1, 1))
+
+    def flow(self, z: Tensor, size: int) -> Tensor:
+        now, _, first, second = z.float().reshape(len(z), len(SEEN), -1, 2, 1, 1).unbind(1)
+        motion = (first + second) / MOTION_GAIN
+        distances = (now + motion - pixel_centers(size // 4, z.device)).square().sum(2)
+        weights = (-distances * (3 * self.sharpness).exp() / (2 * 0.15**2)).softmax(1)
+        coarse = (weights[:, :, None] * motion).sum(1)
+        return F.interpolate(coarse, size, mode="bilinear") + super().flow(z, size)
