@@ -1,10 +1,12 @@
-"""The record of the real robot, on planted data."""
+"""The real robot's benchmark on planted data, and its record in the manual."""
 
 from functools import partial
 from pathlib import Path
 
+import pandas as pd
 import pytest
 import timm
+from checkout import ROOT
 from research import python
 
 import label_actions
@@ -28,3 +30,17 @@ def test_all_sources_decode_the_chosen_columns(data_dir, tmp_path, monkeypatch):
     assert all(list(each) == ["action_1"] for each in errors.values())
     assert errors["part features"]["action_1"] < 0.2 < errors["supervised IDM"]["action_1"]  # which has not learned yet
     assert list(dino["action"]) == list(run["trained_columns"]["action"]) == ["action_0", "action_1"]
+
+
+@pytest.mark.parametrize("method", ["MaskLAM", "LAPO"])
+def test_the_manuals_figures_are_the_records(method):
+    def cell(errors):
+        seeds = pd.DataFrame(errors).filter(regex="kRight(?!Hand)").mean(axis=1)
+        return f"{seeds.mean():.2f} ({seeds.min():.2f} to {seeds.max():.2f})"
+
+    record, page = read_json(ROOT / "benchmarks/results/g1_cpu.json"), (ROOT / "docs/videos.md").read_text()
+    runs = [record[f"runs/{method.lower()}/g1/keypoints/seed{seed}"] for seed in (1, 2, 3)]
+    probed = [cell([run["trained_columns"][target] for run in runs]) for target in ("action", "4-step change")]
+    decoded = [cell([run["decoded"]["z"][count] for run in runs]) for count in ("1", "3", "10")]
+    assert " | ".join([method, *probed]) in page and " | ".join([f"{method}'s z", *decoded]) in page
+    assert probed[0][:4] in (ROOT / "README.md").read_text().partition("## A real robot")[2]
