@@ -49,6 +49,7 @@ from laptop_recipe.progress import Progress
 # --- method: imports ---
 from laptop_recipe.keypoint_flow import Keypoints, KeypointWarp
 from laptop_recipe.networks import FrameCodes, PatchDecoder, WarpModel, newest_frame, whole_window, with_target
+from laptop_recipe.part_motion import PartMotion
 
 # --- end method ---
 
@@ -113,6 +114,8 @@ class MethodArgs:
     """added: the FDM predicts o_{t+k} instead of o_{t+1}; action decoders read z at k = --max-offset"""
     keypoint_flow: bool = field(default=False, kw_only=True)
     """added, with --laptop, for recordings of robots: z is the motion of learned keypoints, which drive the warp"""
+    part_motion: bool = field(default=False, kw_only=True)
+    """added, with --laptop: z is the measured motion of learned parts, and its context; k is always --max-offset"""
     lam_size: int | None = field(default=None, kw_only=True)
     """added: the IDM and FDM see larger frames averaged down to so many pixels, a multiple of 8"""
     max_offset: int = field(default=1, kw_only=True)
@@ -121,6 +124,7 @@ class MethodArgs:
     def __post_init__(self) -> None:
         flags.check_networks(self.lam_size, self.frame_codes, self.batch_size)
         flags.check_keypoint_flow(self.keypoint_flow, self.warp, self.predict_later, self.latent_dim)
+        flags.check_part_motion(self.part_motion, self.keypoint_flow, self.predict_later, self.latent_dim)
 
     # --- end method ---
     probe_size: int = 10_000
@@ -269,6 +273,9 @@ class LatentActionModel(nn.Module):
         size = min(size, args.lam_size or size)
         if args.keypoint_flow:
             self.idm, self.idm_input = Keypoints(3, args.idm_scale, args.latent_dim), whole_window
+        elif args.part_motion:
+            self.idm = PartMotion(3, args.idm_scale, size, args.latent_dim)
+            self.idm_input = whole_window
         elif args.frame_codes:  # --laptop
             self.idm, self.idm_input = FrameCodes(3, args, size, trunks=TRUNKS), whole_window
         else:
@@ -305,10 +312,15 @@ def model_inputs(batch: Batch, args: Args) -> Tensor:
 
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Mean squared error of the predicted next frame over all pixels (the paper's equation 1)."""
-    window = with_target(model_inputs(batch, args), args.predict_later, args.keypoint_flow)  # no change in the paper
+    window = model_inputs(batch, args)
+    if args.predict_later and not args.part_motion:  # added
+        window = with_target(window, True, args.keypoint_flow)
     z = model.infer(window)
     prediction = model.predict(window, z)
-    return {"loss": F.mse_loss(prediction.float(), window[:, NEXT])}
+    loss = F.mse_loss(prediction.float(), window[:, -1 if args.predict_later else NEXT])
+    if args.part_motion:  # added
+        loss = loss + model.idm.forecast_loss(z)
+    return {"loss": loss}
 
 
 def world_model(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
@@ -455,7 +467,7 @@ def main(args: Args) -> None:
     # --- method: stages ---
     model = LatentActionModel(args, size, action_dim)
     describe_networks(__file__, args, model, policy, decoder)
-    lam_batches = partial(batches, FIELDS, max_offset=args.max_offset)
+    lam_batches = partial(batches, FIELDS, max_offset=args.max_offset, fixed_offset=args.part_motion)
     # --- end method ---
     for network in (policy, decoder, model):
         network.apply(orthogonal_init).to(device, memory_format=torch.channels_last)

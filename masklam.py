@@ -51,6 +51,7 @@ from laptop_recipe.progress import Progress
 from common.masks import dilate, occlusion, resize, unpack_masks
 from laptop_recipe.keypoint_flow import Keypoints, KeypointWarp
 from laptop_recipe.networks import FrameCodes, PatchDecoder, WarpModel, newest_frame, whole_window, with_target
+from laptop_recipe.part_motion import PartMotion
 
 # --- end method ---
 
@@ -115,6 +116,8 @@ class MethodArgs:
     """added: the FDM predicts o_{t+k} instead of o_{t+1}; action decoders read z at k = --max-offset"""
     keypoint_flow: bool = field(default=False, kw_only=True)
     """added, with --laptop, for recordings of robots: z is the motion of learned keypoints, which drive the warp"""
+    part_motion: bool = field(default=False, kw_only=True)
+    """added, with --laptop: z is the measured motion of learned parts, and its context; k is always --max-offset"""
     lam_size: int | None = field(default=None, kw_only=True)
     """added: the IDM and FDM see larger frames averaged down to so many pixels, a multiple of 8"""
     loss_mask: bool = True
@@ -143,6 +146,7 @@ class MethodArgs:
     def __post_init__(self) -> None:
         flags.check_networks(self.lam_size, self.frame_codes, self.batch_size)
         flags.check_keypoint_flow(self.keypoint_flow, self.warp, self.predict_later, self.latent_dim)
+        flags.check_part_motion(self.part_motion, self.keypoint_flow, self.predict_later, self.latent_dim)
         if self.input_mask:  # the mask is in the frames already
             self.loss_mask = self.mask_channel = False
 
@@ -297,6 +301,9 @@ class LatentActionModel(nn.Module):
         size = min(size, args.lam_size or size)
         if args.keypoint_flow:
             self.idm, self.idm_input = Keypoints(self.channels, args.idm_scale, args.latent_dim), whole_window
+        elif args.part_motion:
+            self.idm = PartMotion(self.channels, args.idm_scale, size, args.latent_dim, args.idm_mask)
+            self.idm_input = whole_window
         elif args.frame_codes:  # --laptop
             self.idm, self.idm_input = FrameCodes(self.channels, args, size, trunks=TRUNKS), whole_window
         else:
@@ -360,14 +367,18 @@ def masked_error(prediction: Tensor, target: Tensor, mask: Tensor, norm: str) ->
 
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Equation 3: |M_{t+1} (FDM(o_t, z) - o_{t+1})|^2 / |M_{t+1}|, where z = IDM(o_t, o_{t+k})."""
-    window = with_target(model_inputs(batch, args), args.predict_later, args.keypoint_flow)  # no change in the paper
+    window = model_inputs(batch, args)
+    if args.predict_later and not args.part_motion:  # added
+        window = with_target(window, True, args.keypoint_flow)
     z = model.infer(window)
     prediction, predicted_mask = model.predict(window, z).float().tensor_split([3], dim=1)
-    target, mask = window[:, NEXT].split([3, 1], dim=1)
+    target, mask = window[:, -1 if args.predict_later else NEXT].split([3, 1], dim=1)
     loss = masked_error(prediction, target, mask, args.mask_norm) if args.loss_mask else F.mse_loss(prediction, target)
     if args.predict_mask:  # added: cross-entropy; the predicted mask is in [-1/2, 1/2], as colors are
         likelihood = torch.where(mask > 0.5, 0.5 + predicted_mask, 0.5 - predicted_mask)
         loss = loss - args.predict_mask * likelihood.clamp(min=1e-6).log().mean()
+    if args.part_motion:  # added
+        loss = loss + model.idm.forecast_loss(z)
     return {"loss": loss, "empty_masks": 1 - mask.amax((1, 2, 3)).mean()}
 
 
@@ -520,7 +531,7 @@ def main(args: Args) -> None:
     # --- method: stages ---
     model = LatentActionModel(args, size, action_dim)
     describe_networks(__file__, args, model, policy, decoder)
-    lam_batches = partial(batches, FIELDS, max_offset=args.max_offset)
+    lam_batches = partial(batches, FIELDS, max_offset=args.max_offset, fixed_offset=args.part_motion)
     # --- end method ---
     for network in (policy, decoder, model):
         network.apply(orthogonal_init).to(device, memory_format=torch.channels_last)

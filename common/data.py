@@ -318,8 +318,9 @@ def shuffled(
     device: torch.device,
     max_offset: int = 1,
     start: int = 0,
+    fixed_offset: bool = False,
 ) -> Iterator[Batch]:
-    """Endless batches from number `start` on, every transition once per epoch; k is uniform in {1..max_offset}.
+    """Endless batches from number `start` on, each transition once an epoch; k is uniform up to max_offset, or fixed.
 
     A batch follows from the seed and its number alone, so that training resumes exactly.
     """
@@ -340,7 +341,7 @@ def shuffled(
         if max_offset > 1:
             largest = np.minimum(max_offset, dataset.frames_left(t))
             # The 1 keeps this apart from the order: numpy takes [seed, epoch] and [seed, epoch, 0] for the same seed.
-            k = np.random.default_rng([seed, epoch, 1, place]).integers(1, largest + 1)
+            k = largest if fixed_offset else np.random.default_rng([seed, epoch, 1, place]).integers(1, largest + 1)
         dataset.prefetch(t, k, fields)
         return dataset.batch(t, k, fields, pin=device.type == "cuda")
 

@@ -2,6 +2,7 @@
 
 flags.py          the flags that each script's Args inherits, and the preset --laptop
 networks.py       its networks of stage 1; laof_networks.py has LAOF's, and keypoint_flow.py those for recordings
+part_motion.py    an IDM that measures the motion of learned parts
 policy.py         its policy, and stages 2 and 3 with --decode-first
 cloning.py        the batches of these stages
 foreground.py     the policy's input with --policy-mask

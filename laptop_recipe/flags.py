@@ -81,7 +81,7 @@ class LaptopFlags:
 
 # With those of stage 1, which only some scripts declare.
 RECIPE_FLAGS = {field.name for field in fields(LaptopFlags)}
-RECIPE_FLAGS |= {"warp", "frame_codes", "predict_later", "lam_size", "lam_weight_decay", "idm_mask"}
+RECIPE_FLAGS |= {"warp", "frame_codes", "predict_later", "lam_size", "lam_weight_decay", "idm_mask", "part_motion"}
 RECIPE_FLAGS |= {"flow_transitions", "dino_blocks", "standardize_features", "latent_gelu", "keypoint_flow"}
 
 LAPTOP = {"encoder": "patch", "decode_first": True, "history": 8, "crop": True, "cpu_bfloat16": True}
@@ -131,3 +131,10 @@ def check_keypoint_flow(is_on: bool, warp: bool, predict_later: bool, latent_dim
         raise UserError(
             "--keypoint-flow needs --laptop's --warp and --predict-later, and a --latent-dim divisible by 8"
         )
+
+
+def check_part_motion(is_on: bool, keypoint_flow: bool, predict_later: bool, latent_dim: int) -> None:
+    if is_on and keypoint_flow:
+        raise UserError("--part-motion and --keypoint-flow are two IDMs; take one")
+    if is_on and not (predict_later and latent_dim >= 8):
+        raise UserError("--part-motion needs --laptop's --predict-later, and a --latent-dim of at least 8")
