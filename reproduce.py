@@ -3,7 +3,8 @@
     python reproduce.py main-table --env cheetah-run                 # prints a command a line
     python reproduce.py main-table --env cheetah-run --jobs 4        # runs four at a time, one per GPU
     python reproduce.py all --slurm partition=gpu time=48:00:00      # submits them as job arrays
-    python reproduce.py all --laptop                                 # runs them at a laptop's size
+    python reproduce.py benchmark --laptop                           # runs our benchmark, with both probes
+    python reproduce.py all --laptop                                 # runs the paper's at a laptop's size
     python make_figures.py                                           # tables and figures of what is there
 
 Data sets and masks that are missing are made first. Finished runs end at once and stopped ones go on, so repeat the
@@ -34,7 +35,7 @@ from common.installation import python_command, require_extra
 from common.missing_data import FALLBACK, preset_of
 from common.system import cpu_count
 from common.tasks import TASKS
-from reports import overnight, recorded
+from reports import overnight, protocol, protocol_results, recorded
 from reports.flags import DATA_SCRIPTS, SOURCES, by_field, check_flags, flags_for, value_of
 from reports.jobs import Step, check_gpus, job_limits, run_plan
 from reports.jobs import run_here as run_here
@@ -51,15 +52,26 @@ from reports.summary import summary
 @dataclass
 class Args:
     experiment: tyro.conf.Positional[
-        Literal["main-table", "clean", "label-budget", "latent-dim", "occlusion", "mask-dilation", "ablations", "all"]
+        Literal[
+            "main-table",
+            "clean",
+            "label-budget",
+            "latent-dim",
+            "occlusion",
+            "mask-dilation",
+            "ablations",
+            "all",
+            "benchmark",
+            "grid",
+        ]
     ]
-    """clean: the main table without distractors; all: each of them"""
+    """clean: the main table without distractors; all: each of the paper's; benchmark: ours, which grid tunes"""
     env: list[str] = field(default_factory=list)
     """tasks; none: those of the paper's experiment"""
     methods: list[str] = field(default_factory=list)
-    """rows such as LAPO MaskLAM@SAM-distilled BC IDM, or your own scripts; for main-table, clean and label-budget"""
+    """rows such as LAPO MaskLAM@SAM-distilled BC IDM, or your own scripts; not for the sweeps and ablations"""
     seeds: int | None = None
-    """seeds 1 to this one; None: 3, but with --laptop only on two tasks of main-table, and else 1"""
+    """seeds 1 to this one; None: 3, but with --laptop only on some tasks of main-table and benchmark, and else 1"""
     quick: bool = False
     """small networks, short schedules and little data, for a CPU"""
     backgrounds: str = "davis"
@@ -124,6 +136,8 @@ def sam_masks(folder: Path, distilled: bool) -> str:
 
 def planned_runs(args: Args) -> list[tuple[str, str, int]]:
     """The task, script with flags, and seed of each run of the chosen experiments."""
+    if args.experiment in protocol.EXPERIMENTS:
+        return protocol.planned_runs(args.experiment, args.env, args.methods, args.seeds)
     if args.methods and args.experiment not in ("main-table", "clean", "label-budget"):
         raise UserError(f"--methods is for main-table, clean and label-budget; {args.experiment} has its own")
     rows = METHODS | EXTRA_METHODS
@@ -170,6 +184,10 @@ def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
             flags[1] = sam_masks(args.data_dir / env, distilled=flags[1] == "sam-distilled")
         command = python(script, env, args, "--seed", str(seed), *flags, *passed_on[script])
         name = re.sub(r" --(num-labels|stages)( \w+)+", "", f"{run} --env {env} --seed {seed}")
+        if args.experiment == "benchmark":
+            command = protocol.with_probes(script, command)
+        if variant := value_of(flags, "variant", ""):
+            name = f"{script} --{variant} --env {env} --seed {seed}"
         by_task.setdefault(env, {}).setdefault(name.replace(" --", "_").replace(" ", "="), command)
     return by_task
 
@@ -215,7 +233,9 @@ def data_steps(
     if not is_there(args, env):
         dataset = f"data_{env}"
         words = ["--quick"] if args.quick else []
-        if args.laptop:
+        if args.experiment in protocol.EXPERIMENTS:
+            words = protocol.dataset_flags(args.experiment, env)
+        elif args.laptop:
             words = overnight.dataset_flags(env, needs_clean="clean" in map(render_of, runs.values()))
         words += ["--backgrounds", args.backgrounds, *for_dataset]
         steps[dataset] = Step({dataset: python("make_dataset.py", env, args, *words)})
@@ -230,7 +250,8 @@ def data_steps(
                 continue
             distilled = is_distilled(args, settings, runs)
             flags = render_flags(settings, [runs[name] for name in users])
-            words = (overnight.mask_flags(env) if args.laptop else ["--distill"]) if distilled else []
+            may_share = args.laptop and args.experiment not in protocol.EXPERIMENTS
+            words = (overnight.mask_flags(env) if may_share else ["--distill"]) if distilled else []
             words += ["--name", masks] if masks != "sam" else []
             words += [] if distilled else with_switches(given.get("compile", []), ["compile"])
             words += given.get("device", []) + for_masks
@@ -304,6 +325,9 @@ def print_cost(args: Args, by_task: dict[str, dict[str, str]]) -> None:
 
 
 def print_table(args: Args) -> None:
+    if args.experiment in protocol.EXPERIMENTS:
+        print(f"\n{protocol_results.summary(args.experiment, args.runs_dir, args.env)}")
+        return
     runs = read_runs(args.runs_dir)
     runs = runs[(runs.quick == args.quick) & runs.env.isin(args.env or runs.env)]
     if runs.empty:
@@ -319,18 +343,23 @@ def laptop_defaults(args: Args) -> Args:
     """The arguments with the folders of --laptop, and with a job for each core unless they only ask for a table."""
     if args.quick:
         raise UserError("--laptop and --quick are two presets; take one")
+    is_ours = args.experiment in protocol.EXPERIMENTS
+    data_dir = Args.data_dir / args.experiment if is_ours else overnight.DATA_DIR
+    runs_dir = Args.runs_dir / args.experiment if is_ours else overnight.RUNS_DIR
     return replace(
         args,
         experiment="main-table" if args.methods and args.experiment == "all" else args.experiment,
-        data_dir=overnight.DATA_DIR if args.data_dir == Args.data_dir else args.data_dir,
-        runs_dir=overnight.RUNS_DIR if args.runs_dir == Args.runs_dir else args.runs_dir,
+        data_dir=data_dir if args.data_dir == Args.data_dir else args.data_dir,
+        runs_dir=runs_dir if args.runs_dir == Args.runs_dir else args.runs_dir,
         jobs=args.jobs or (cpu_count() if args.slurm is None and not args.table else 0),
-        table=args.table or bool(args.methods and args.slurm is None and find_spec("tabulate")),
+        table=args.table or bool((args.methods or is_ours) and args.slurm is None and find_spec("tabulate")),
     )
 
 
 def main(args: Args, further: list[str]) -> None:
     convert_paths(args)
+    if args.experiment in protocol.EXPERIMENTS and not args.laptop:
+        raise UserError(f"{args.experiment} is defined for the laptop recipe; add --laptop")
     chooses_jobs = not args.jobs
     args = laptop_defaults(args) if args.laptop else args
     if args.table and not args.dry_run:
@@ -375,7 +404,7 @@ def main(args: Args, further: list[str]) -> None:
     run_plan(data, groups, args.jobs, logs)
     if args.table:
         print_table(args)
-    if args.laptop:
+    if args.laptop and args.experiment not in protocol.EXPERIMENTS:
         folder = [] if args.runs_dir == overnight.RUNS_DIR else ["--runs-dir", str(args.runs_dir)]
         print(f"For the claims, tables and figures: {python_command('make_figures.py', '--laptop', *folder)}")
 

@@ -22,6 +22,8 @@ METHOD_SCRIPTS = ("lapo.py", "masklam.py", "laom_labels.py", "laof.py", "lapo_sl
 SOURCES = {script: [script] for script in METHOD_SCRIPTS}
 SOURCES["baselines.bc"] = ["baselines/arguments.py"]
 SOURCES["baselines.idm"] = ["baselines/arguments.py", "baselines/idm.py"]
+CONTROLS = "trained.controls"
+SOURCES[CONTROLS] = ["trained/controls.py"]
 DATA_SCRIPTS = ("make_dataset.py", "make_masks.py")
 # Their flags that the plan decides: with others, a step would not make what its runs need.
 PLANNED = {"quick", "laptop", "seed", "check", "render", "name", "distill", "student", "import", "show_boxes"}

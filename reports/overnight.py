@@ -32,6 +32,7 @@ DATA_MINUTES = {"dcs": 10, "dmw": 7}
 CLEAN_MINUTES = 3  # for that render beside the other
 MASK_MINUTES = {"dcs": 9, "dmw": 3}
 STAGE_1_MINUTES = 8
+BENCHMARK_MINUTES = 5  # of its short runs and controls, with their probes
 SLOWER_STAGE_1 = {"laof.py": 9, "lapo_slots.py": 14, "baselines.bc": 0, "baselines.idm": 0}
 POLICY_MINUTES = {"dcs": 19, "dmw": 10}  # for each label budget
 IDM_MINUTES = {"dcs": 3, "dmw": 3}  # the supervised IDM learns anew from each budget
@@ -98,7 +99,9 @@ def core_minutes(command: str) -> int:
     if script.startswith("make_dataset"):
         return DATA_MINUTES[suite] + CLEAN_MINUTES * ("both" in words)
     if script.startswith("make_masks"):
-        return MASK_MINUTES[suite]
+        return MASK_MINUTES["dcs" if "--distill" in words else suite]
+    if script == "trained.controls" or "--part-motion" in words:
+        return BENCHMARK_MINUTES
     policies = len(BUDGETS[suite]) if "--num-labels" in words else int("--stages" not in words)
     stage_1 = SLOWER_STAGE_1.get(script, SLOWER_STAGE_1.get(f"{script}.py", STAGE_1_MINUTES))
     idm = IDM_MINUTES[suite] if script == "baselines.idm" else 0

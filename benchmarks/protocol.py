@@ -1,0 +1,36 @@
+"""Adds the runs of reproduce.py benchmark or grid to their record, and makes the manual's table and figure from it.
+
+python -m benchmarks.protocol benchmark
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Literal
+
+import tyro
+
+from common.cli import read_json, start_script, write_json
+from reports import protocol, protocol_results
+
+
+def main(
+    experiment: Literal["benchmark", "grid"], /, runs_dir: Path | None = None, figure: Path = Path("docs/benchmark.png")
+) -> None:
+    record = read_json(protocol.RECORD)
+    merged = {}
+    for run in record[experiment] + protocol_results.read(experiment, runs_dir or Path("runs", experiment)):
+        point = (run["lr"], run["weight_decay"]) if experiment == "grid" else ()
+        command = re.sub(r" --\w+-(dir|checkpoint) \S+", "", run["command"])
+        merged[run["env"], run["row"], run["seed"], point] = run | {"command": command}
+    results = [merged[key] for key in sorted(merged)]
+    write_json(protocol.RECORD, record | {experiment: results})
+    print(protocol_results.table(experiment, results))
+    if experiment == "benchmark":
+        protocol_results.draw(results, figure)
+
+
+if __name__ == "__main__":
+    start_script()
+    tyro.cli(main, description=__doc__)

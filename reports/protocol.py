@@ -1,0 +1,117 @@
+"""Our benchmark of latent actions, and the grid that tunes its methods: what reproduce.py runs for them."""
+
+from __future__ import annotations
+
+import itertools
+import shlex
+from pathlib import Path
+
+from common.cli import UserError, read_json
+from common.installation import python_command
+from common.tasks import is_meta_world
+from reports import overnight
+from reports.flags import CONTROLS, by_field, declared, value_of
+from reports.paper import DCS, DMW
+
+EXPERIMENTS = ("benchmark", "grid")
+RECORD = Path(__file__).with_name("protocol_runs.json")
+TASKS = ["cheetah-run", "hopper-hop", "pick-place", "door-open"]  # on the paper's others, only MaskLAM runs, once
+GRID = list(itertools.product((0.003, 0.01), (0.1, 1.0)))  # learning rate and weight decay
+GRID_DATA = {  # changes to the benchmark's datasets
+    "walker-run": "--train-transitions 24000 --test-transitions 4000 --shard-transitions 4000 --episode-length 500",
+    "push": "--train-transitions 8000 --test-transitions 2000",
+}
+
+MASKS = "--mask-source sam-distilled"
+STAGE_1 = "--stages lam --latent-dim 128"
+PROBE_SIZES = {"benchmark": 300, "grid": 150}
+PART_MOTION = "--part-motion --fdm-scale 2 --batch-size 32 --lam-updates 800"
+ROWS = {
+    "silhouettes": f"{CONTROLS} --features silhouettes",
+    "DINOv2": f"{CONTROLS} --features DINOv2",
+    "LAPO": f"lapo.py {PART_MOTION}",
+    "LAOM-Labels": "laom_labels.py",
+    "LAOF": "laof.py",
+    "LAPO-Slots": "lapo_slots.py",
+    "MaskLAM": f"masklam.py {PART_MOTION} --no-idm-mask",
+    "MaskLAM-masked-input": f"masklam.py {PART_MOTION}",
+}
+TUNED = ["LAPO", "LAOM-Labels", "LAOF", "LAPO-Slots", "MaskLAM"]  # other rows take the choice of the one they vary
+
+
+def recipe(row: str) -> tuple[str, str]:
+    """A row's script with its flags, and the row whose grid counts. A copy of masklam.py or lapo.py runs as those."""
+    if row in ROWS:
+        return ROWS[row], row.removesuffix("-masked-input")
+    script = f"{row}.py"
+    if not Path(script).exists():
+        raise UserError(f"--methods: there is no {script}; the built-in rows are {', '.join(ROWS)}")
+    if "part_motion" not in declared(script):
+        return script, row
+    original = "MaskLAM" if "idm_mask" in declared(script) else "LAPO"
+    return f"{script} {ROWS[original].partition(' ')[2]}", original
+
+
+def best_point(row: str, env: str) -> tuple[float, float] | None:
+    """Of the recorded grid on the suite of `env`; None unless all of it has run."""
+    errors = {
+        (run["lr"], run["weight_decay"]): run["nmse"]
+        for run in read_json(RECORD)["grid"]
+        if run["row"] == row and is_meta_world(run["env"]) == is_meta_world(env)
+    }
+    return min(GRID, key=errors.__getitem__) if errors.keys() >= set(GRID) else None
+
+
+def row_runs(experiment: str, row: str, env: str) -> list[str]:
+    """The script and flags of a row's run, or of each point of its grid, which has the simulator's masks."""
+    command, tuned_as = recipe(row)
+    script, *flags = command.split()
+    flags += ["--probe-size", str(PROBE_SIZES[experiment])]
+    command = " ".join([script, *([MASKS] if experiment == "benchmark" else []), *flags])
+    if script == CONTROLS:
+        if experiment == "grid":
+            raise UserError(f"--methods {row}: a control trains nothing, so it has no grid")
+        return [command]
+    decay = "--lam-weight-decay" if "lam_weight_decay" in declared(script) else "--weight-decay"
+    command += f" {STAGE_1} --variant {Path(row).name}"
+    if experiment == "grid":
+        return [f"{command}_{lr}_{weight} --lam-lr {lr} {decay} {weight}" for lr, weight in GRID]
+    point = best_point(tuned_as, env)
+    return [f"{command} --lam-lr {point[0]} {decay} {point[1]}" if point else command]
+
+
+def planned_runs(experiment: str, envs: list[str], rows: list[str], seeds: int | None) -> list[tuple[str, str, int]]:
+    """The task, script with flags, and seed of each run."""
+    is_grid = experiment == "grid"
+    planned = []
+    for env in envs or (GRID_DATA if is_grid else TASKS if rows else DCS + DMW):
+        for row in rows or (TUNED if is_grid else ROWS if envs or env in TASKS else ["MaskLAM"]):
+            usual = 3 if env in TASKS and not is_grid else 1
+            for seed in range(1, 1 + (usual if seeds is None else seeds)):
+                planned += [(env, run, seed) for run in row_runs(experiment, row, env)]
+    return planned
+
+
+def dataset_flags(experiment: str, env: str) -> list[str]:
+    """Of make_dataset.py."""
+    flags = by_field(overnight.dataset_flags(env, needs_clean=False)) | {"renders": []}
+    if experiment == "grid":
+        flags |= by_field(f"--seed 7 {GRID_DATA.get(env, '')}".split())
+    return list(itertools.chain(*flags.values()))
+
+
+def probes_file(run: Path) -> Path | None:
+    """What evaluate.py --probes has written with the usual branches, and with the run's own masks if it reads any."""
+    files = sorted(run.glob("evaluations/probes_branches=2000_*.json"))
+    return min(files, key=lambda path: "_masks=gt" in path.name, default=None)
+
+
+def with_probes(script: str, command: str) -> str:
+    """A run's command, followed by that of its probes unless they are there."""
+    words = shlex.split(command)
+    runs_dir, env, variant, seed = (value_of(words, name, "") for name in ("runs_dir", "env", "variant", "seed"))
+    run = Path(runs_dir, Path(script).stem, env, variant, f"seed{seed}")
+    if script == CONTROLS or probes_file(run):
+        return command
+    places = [word for name in ("device", "data_dir", "clips_dir") for word in by_field(words).get(name, [])]
+    return f"{command} && {python_command('evaluate.py', str(run), '--probes', *places)}"

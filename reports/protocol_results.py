@@ -1,0 +1,150 @@
+"""The results of reproduce.py benchmark and grid: read from their runs, as tables, and as a figure."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from pathlib import Path
+from typing import Any
+
+import pandas as pd
+
+from common import pictures
+from common.cli import UserError, read_json
+from common.run import FREE
+from reports import protocol
+from reports.flags import by_field
+from reports.page import escape_markdown, escape_table
+from reports.paper import PAPER, SUITES
+from reports.runs import read_runs, run_folders
+from reports.summary import cell
+
+Result = dict[str, Any]
+COLUMNS = {  # title and decimals
+    "nmse": ("NMSE", 3),
+    "ridge_nmse": ("ridge", 3),
+    "untrained": ("untrained", 2),
+    "paper": ("paper's", 3),
+    "counterfactual_k1": ("branches, k = 1", 2),
+    "counterfactual_k4": ("k = 4", 2),
+    "counterfactual_without_future": ("without future", 2),
+}
+POSE = "the simulator's pose"
+
+
+def other_flags(command: str, planned: list[str]) -> list[str]:
+    """Those of a command that change its results, and that no planned run has."""
+    flags = by_field(shlex.split(command))
+    expected = [words for run in planned for words in by_field(run.split()).values()]
+    ignored = {*FREE, "", "env", "seed", "laptop", "raft_checkpoint", "dino_checkpoint"} - {"variant"}
+    # A flag that overrules the plan's comes after it.
+    others = [" ".join(words) for name, words in flags.items() if name not in ignored and words not in expected]
+    return [words[words.rindex("--") :] for words in others]
+
+
+def run_result(experiment: str, run: Any) -> Result | None:
+    """Of a row of `read_runs`; None if its probes are missing."""
+    result = read_json(run.folder / "result.json")
+    stage, args = result["stages"]["lam"], result["args"]
+    probes = protocol.probes_file(run.folder)
+    if experiment == "benchmark" and not probes:
+        print(f"left out: {run.folder} has no probes; run its command again")
+        return None
+    row = run.variant.partition("_")[0]
+    if not protocol.ROWS.get(row, "").startswith(f"{run.script}.py"):
+        row = str(run.folder / run.script)  # a user's script, as the run saved it
+    notes = other_flags(stage["command"], protocol.row_runs(experiment, row, run.env))
+    notes += filter(re.compile(r"(code|masks|data set) \d+|.* backgrounds|dead|collapsed").fullmatch, run.notes)
+    if experiment == "benchmark" and not protocol.best_point(protocol.recipe(row)[1], run.env):
+        notes.append("no grid")
+    decay = args.get("lam_weight_decay")
+    return {
+        "row": ", ".join([Path(row).name, *notes]),
+        "env": run.env,
+        "seed": run.seed,
+        "lr": args["lam_lr"],
+        "weight_decay": args["weight_decay"] if decay is None else decay,
+        "untrained": result["untrained"]["nmse"],
+        "core_minutes": run.core_minutes,
+        **result["trained"],
+        **(read_json(probes) if probes else {}),
+        **{name: stage[name] for name in ("command", "commit", "machine")},
+    }
+
+
+def read(experiment: str, runs_dir: Path) -> list[Result]:
+    """All finished runs and controls. What departs from the protocol stands in the name of the `row`."""
+    results = [read_json(path) for path in sorted(runs_dir.glob("controls/*/*.json"))]
+    for control in results:
+        planned = protocol.row_runs("benchmark", control["row"], control["env"])
+        control["row"] = ", ".join([control["row"], *other_flags(control["command"], planned)])
+    if run_folders(runs_dir):
+        results += filter(
+            None, (run_result(experiment, run) for run in read_runs(runs_dir).query("has_lam").itertuples())
+        )
+    return results
+
+
+def as_frame(results: list[Result]) -> pd.DataFrame:
+    """In the order of the table, with the paper's NMSE, and with the simulator's pose as a row of each task."""
+    numbers = read_json(PAPER)["nmse"]
+    rows, poses = [], {}
+    for run in results:
+        method = "MaskLAM@SAM" if run["row"] == "MaskLAM" else run["row"].removesuffix(", no grid")
+        paper = {
+            env: pair[0]
+            for suite in SUITES
+            for env, pair in numbers[suite.lower()]["distractor"].get(method, {}).items()
+        }
+        rows.append(run | {"paper": paper.get(run["env"])})
+        pose = {f"counterfactual_{k}": run[f"counterfactual_pose_{k}"] for k in ("k1", "k4")}
+        poses.setdefault(run["env"], {"row": POSE, "env": run["env"], **pose})
+    places = {row: place for place, row in enumerate(protocol.ROWS)}
+    rows.sort(key=lambda run: places.get(run["row"].partition(",")[0], len(places)))
+    return pd.DataFrame([*rows, *poses.values()]).sort_values("env", kind="stable")
+
+
+def table(experiment: str, results: list[Result]) -> str:
+    """In Markdown: the grid's NMSE; or the benchmark's means over seeds, with the deviations of the two main probes."""
+    if experiment == "grid":
+        errors = pd.DataFrame(results).pivot_table("nmse", ["env", "row"], ["lr", "weight_decay"])
+        errors.columns = [f"lr {lr:g}, decay {decay:g}" for lr, decay in errors.columns]
+        return errors.rename_axis(["task", "method"]).reset_index().to_markdown(index=False, floatfmt=".3f")
+    groups = as_frame(results).reindex(columns=["env", "row", "seed", *COLUMNS]).groupby(["env", "row"], sort=False)
+    cells = pd.DataFrame({"seeds": groups.seed.count().map(lambda count: str(count or ""))})
+    for name, (title, decimals) in COLUMNS.items():
+        cells[title] = groups[name].apply(cell, decimals, name in ("nmse", "counterfactual_k4"))
+    cells = cells.rename_axis(["task", "method"]).reset_index()
+    cells.loc[cells.task.duplicated(), "task"] = ""
+    return escape_table(cells, escape_markdown).to_markdown(index=False, disable_numparse=True)
+
+
+def summary(experiment: str, runs_dir: Path, envs: list[str]) -> str:
+    """The table of a folder's runs on these tasks, or on all; and that of our record on the same ones."""
+    results = [run for run in read(experiment, runs_dir) if not envs or run["env"] in envs]
+    if not results:
+        raise UserError(f"{runs_dir} has no finished runs of these tasks; add --jobs to run them")
+    parts = [table(experiment, results)]
+    tasks = {run["env"] for run in results}
+    if ours := [run for run in read_json(protocol.RECORD)[experiment] if run["env"] in tasks]:
+        parts += ["Our record, on a reduced DAVIS. For equal data, run these rows too:", table(experiment, ours)]
+    return "\n\n".join(parts)
+
+
+def draw(results: list[Result], path: Path) -> None:
+    """One probe against the other, with a point for each run and a panel for each of the main tasks."""
+    runs = as_frame([run for run in results if run["env"] in protocol.TASKS])
+    names = list(runs.row[runs.row != POSE].unique())
+    tasks = runs.groupby("env")
+    options = {"sharey": True, "squeeze": False, "layout": "constrained"}
+    figure, (axes,) = pictures.plt.subplots(1, len(tasks), figsize=(2 + 3.3 * len(tasks), 3.6), **options)
+    for axis, (env, of_task) in zip(axes, tasks):
+        for place, name in enumerate(names):
+            own = of_task[of_task.row == name]
+            axis.scatter(own.ridge_nmse, own.counterfactual_k4, c=f"C{place}", marker="x+osD^vP"[place % 8], label=name)
+        axis.axhline(1, color="gray", linestyle=":", label="chance")
+        axis.axhline(of_task.counterfactual_k4[of_task.row == POSE].item(), color="gray", linestyle="--", label=POSE)
+        axis.set(title=env, xlabel="ridge NMSE of the expert's actions", xlim=0, ylim=(0, 1.1))
+    axes[0].set_ylabel("NMSE of random actions, k = 4")
+    figure.legend(*axes[0].get_legend_handles_labels(), loc="outside right center", frameon=False)
+    pictures.save(figure, path)

@@ -1,0 +1,137 @@
+"""The benchmark's controls, which train no network: both probes of random features of silhouettes, or of DINOv2.
+
+python -m trained.controls --env cheetah-run --features silhouettes
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+import numpy as np
+import torch
+import torch.nn.functional as F
+import tyro
+from sklearn.decomposition import PCA
+from sklearn.kernel_approximation import RBFSampler
+from sklearn.pipeline import make_pipeline
+from torch import Tensor
+
+from common.cli import UserError, start_script, write_json
+from common.data import Batch, Dataset, normalise, stored_name
+from common.device import get_device
+from common.evaluation import PAPER_LATENT_DIM, outputs
+from common.masks import resize, unpack_masks
+from common.run import format_metrics, origin, without_nan
+from trained import branches, probes
+
+FIELDS = ["frames", "masks"]
+CODE_DIM = 32
+CODE_SAMPLES = 1500
+RANDOM_FEATURES = 1024
+DINO_SIZE = 112
+
+
+@dataclass
+class Args:
+    env: str = "cheetah-run"
+    """a simulated task that has a dataset"""
+    features: Literal["silhouettes", "DINOv2"] = "silhouettes"
+    """the agent's masks, or the patch features of whole frames"""
+    seed: int = 1
+    """of the random features"""
+    mask_source: str = "gt"
+    """gt, or the name of SAM's masks"""
+    probe_size: int = 300
+    """the probes read ten times as many transitions of each split"""
+    data_dir: Path = Path("data")
+    runs_dir: Path = Path("runs")
+    clips_dir: Path | None = None
+    device: str = "auto"
+
+
+def silhouettes(batch: Batch) -> Tensor:
+    return resize(unpack_masks(batch["masks"][:, 2], batch["frames"].shape[2]), 32).flatten(1)
+
+
+def dino(device: torch.device) -> probes.Encode:
+    """The first block of DINOv2-small, as in LAPO-Slots with --laptop."""
+    from torchvision.transforms.functional import normalize  # only here: they are slow to import
+
+    from common.dino_weights import pretrained_vit
+
+    vit = pretrained_vit("vit_small_patch14_dinov2", DINO_SIZE, None, antialias=False).eval().to(device)
+    vit.blocks = vit.blocks[:1]
+
+    def features(batch: Batch) -> Tensor:
+        frames = F.interpolate(normalise(batch["frames"][:, 2]) + 0.5, DINO_SIZE, mode="bilinear", antialias=True)
+        return vit.forward_features(normalize(frames, vit.pretrained_cfg["mean"], vit.pretrained_cfg["std"])).flatten(1)
+
+    return features
+
+
+def fit_encoder(
+    features: probes.Encode, wanted: list[tuple[Dataset, np.ndarray]], seed: int, device: torch.device
+) -> probes.Encode:
+    """A z without labels or gradients, for the `wanted` transitions of each dataset; it is fitted on the first.
+
+    A frame's code is the principal components of its features. z is those of random Fourier features of the code at t
+    and its three steps up to t+1.
+    """
+    train_set, fitted = wanted[0]
+    sample = outputs(features, train_set, FIELDS, train_set.some(CODE_SAMPLES), device).numpy()
+    axes = torch.tensor(PCA(CODE_DIM, random_state=seed).fit(sample).components_.T, device=device)
+
+    def code(batch: Batch) -> Tensor:
+        with torch.autocast(device.type, enabled=False):  # a step is small beside the code
+            return features(batch) @ axes
+
+    for dataset, t in wanted:
+        frames = np.unique(dataset.windows(t, None))
+        codes = np.full((dataset.shard_start[-1], CODE_DIM), np.nan, np.float32)
+        codes[frames] = outputs(code, dataset, FIELDS, frames, device, "features").numpy()
+        dataset.cached = codes
+
+    def steps(batch: Batch) -> Tensor:
+        return torch.cat([batch["cached"][:, 2], batch["cached"].diff(dim=1).flatten(1)], dim=1).cpu()
+
+    x = outputs(steps, train_set, FIELDS, fitted, device).numpy()
+    random = RBFSampler(gamma=0.5 / (x.var(0).sum() or 1), n_components=RANDOM_FEATURES, random_state=seed)
+    pipeline = make_pipeline(random, PCA(PAPER_LATENT_DIM, random_state=seed)).fit(x)
+    return lambda batch: torch.from_numpy(pipeline.transform(steps(batch).numpy()))
+
+
+def main(args: Args, branch_count: int = 2000) -> None:
+    name = f"{args.features}_masks={args.mask_source}_probe-size={args.probe_size}_seed={args.seed}.json"
+    path = args.runs_dir / "controls" / args.env / name
+    if path.exists():
+        print(f"{path} is finished")
+        return
+    device = get_device(args.device)
+    splits = [Dataset(args.data_dir, args.env, split, mask_source=args.mask_source) for split in ("train", "test")]
+    dataset, meta, render = args.data_dir / args.env, splits[0].meta, splits[0].render
+    recipe = meta.get(f"{args.mask_source} masks", {})
+    if render == "video" or not (args.mask_source == "gt" or recipe.get("distilled") or "resolution" in recipe):
+        raise UserError(f"{dataset}: the branches need a simulator, and its masks or SAM's")
+    if min(10 * args.probe_size, len(splits[0].transitions)) < PAPER_LATENT_DIM:
+        raise UserError(f"{dataset}: the control needs {PAPER_LATENT_DIM} transitions; raise --probe-size or add data")
+
+    folder = branches.render_branches(args.data_dir, meta, render, args.clips_dir, branch_count)
+    segmenter = dataset / f"{stored_name(dataset, args.mask_source, render)}.{render}.pt"
+    masks = branches.segment_branches(folder, render, recipe, segmenter, device) if recipe else "gt"
+    branched = list(branches.open_branches(folder, render, masks).values())
+    wanted = [(split, split.some(10 * args.probe_size, labelled=True)) for split in splits]
+    wanted += [(split, split.transitions) for split in branched]
+    encode = fit_encoder(dino(device) if args.features == "DINOv2" else silhouettes, wanted, args.seed, device)
+
+    metrics = probes.dataset_probes(encode, FIELDS, device, splits, 10 * args.probe_size)
+    metrics = without_nan(metrics | probes.counterfactual_probes(encode, FIELDS, device, branched, trained_offset=1))
+    settings = {"row": args.features, "env": args.env, "seed": args.seed}
+    write_json(path, settings | origin(Path(__file__), device) | metrics)
+    print(f"{path}: {format_metrics(metrics)}")
+
+
+if __name__ == "__main__":
+    start_script()
+    main(tyro.cli(Args, description=__doc__))
