@@ -163,6 +163,8 @@ def planned_runs(args: Args) -> list[tuple[str, str, int]]:
 
 
 def scripts_of(args: Args) -> list[str]:
+    if args.experiment in protocol.EXPERIMENTS:
+        return protocol.scripts(args.experiment, args.methods)
     return sorted({run.split()[0] for _, run, _ in planned_runs(args)})
 
 

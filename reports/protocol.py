@@ -52,6 +52,10 @@ def recipe(row: str) -> tuple[str, str]:
     return f"{script} {ROWS[original].partition(' ')[2]}", original
 
 
+def scripts(experiment: str, rows: list[str]) -> list[str]:
+    return sorted({recipe(row)[0].split()[0] for row in rows or (TUNED if experiment == "grid" else ROWS)})
+
+
 def best_point(row: str, env: str) -> tuple[float, float] | None:
     """Of the recorded grid on the suite of `env`; None unless all of it has run."""
     errors = {
@@ -101,9 +105,9 @@ def dataset_flags(experiment: str, env: str) -> list[str]:
 
 
 def probes_file(run: Path) -> Path | None:
-    """What evaluate.py --probes has written with the usual branches, and with the run's own masks if it reads any."""
+    """What evaluate.py --probes has written with the usual branches and the run's own masks."""
     files = sorted(run.glob("evaluations/probes_branches=2000_*.json"))
-    return min(files, key=lambda path: "_masks=gt" in path.name, default=None)
+    return next((path for path in files if "branch_masks" not in by_field(read_json(path)["command"].split())), None)
 
 
 def with_probes(script: str, command: str) -> str:

@@ -31,6 +31,7 @@ CASES += [("keypoint_policy", preset, "--actions true") for preset in ("paper", 
 OTHER_FLAGS = [
     ("masklam", "laptop", "--no-warp --predict-mask 1 --fdm-reduction 2 --latent-tanh --mask-norm batch"),
     ("masklam", "laptop", "--keypoint-flow --stages lam"),
+    ("masklam", "laptop", "--part-motion --stages lam"),
     ("lapo_slots", "paper", "--cache-gb 0"),
     ("baselines.bc", "quick", "--encoder strided --swap-backgrounds"),
 ]

@@ -49,6 +49,8 @@ class Args:
     runs_dir: Path = Path("runs")
     clips_dir: Path | None = None
     device: str = "auto"
+    laptop: bool = False
+    """has no effect; reproduce.py gives it to every row"""
 
 
 def silhouettes(batch: Batch) -> Tensor:

@@ -1,9 +1,11 @@
 """The counterfactual probe: its branches, planted latent actions, and evaluate.py --probes."""
 
 import contextlib
+import copy
 import itertools
 import shutil
 from pathlib import Path
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -20,7 +22,7 @@ from common.masks import iou
 from common.sim.envs import make_env
 from common.sim.experts import load_expert
 from segmentation.weights import MODEL
-from trained import branches, probes
+from trained import branches, controls, probes
 
 CPU = torch.device("cpu")
 
@@ -167,3 +169,26 @@ def test_mistakes_show_before_rendering(flags, message, tmp_path, monkeypatch):
     with pytest.raises(UserError, match=message):
         main("masklam-cheetah", flags)
     assert not list(tmp_path.iterdir())
+
+
+def test_a_control_reads_the_action_from_features_that_show_it(planted):
+    splits = [copy.copy(split) for split in planted]
+    for split in splits:
+        split.offset = 1
+    wanted = [(split, split.transitions) for split in splits]
+    with mock.patch.multiple(controls, FIELDS=["frames"], CODE_DIM=8):
+        encode = controls.fit_encoder(lambda batch: states(batch)[:, 2], wanted, 1, CPU)
+    assert encode(splits[0].batch(np.array([2]), None, ["frames"])).shape == (1, 128)
+    metrics = probes.counterfactual_probes(encode, ["frames"], CPU, splits, 1)
+    assert metrics["counterfactual_k4"] < 0.6 and metrics["counterfactual_without_future"] > 0.95
+
+
+def test_the_silhouettes_get_both_probes(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    sizes = "--image-size 32 --episode-length 70 --train-transitions 280 --test-transitions 70"
+    run_main(make_dataset, f"--quick --backgrounds synthetic {sizes} --workers 1")
+    with pytest.raises(UserError, match="needs 128 transitions"):
+        controls.main(controls.Args(probe_size=5, device="cpu"))
+    controls.main(controls.Args(device="cpu"), branch_count=20)
+    (result,) = map(read_json, Path("runs/controls/cheetah-run").iterdir())
+    assert result["ridge_nmse"] < 1 and len(result["counterfactual_k4_per_dimension"]) == 6

@@ -1,0 +1,131 @@
+"""reproduce.py benchmark and grid: their plans, and the tables of their results."""
+
+import importlib
+import shlex
+import shutil
+from collections import Counter
+from pathlib import Path
+
+import pytest
+import tyro
+import written_runs
+from checkout import ROOT
+
+import reproduce
+from benchmarks import protocol as recording
+from common.cli import UserError, read_json, write_json
+from reports import protocol, protocol_results
+from reports.flags import value_of
+
+PROBES = {f"counterfactual_{name}": 0.5 for name in ("k1", "k4", "pose_k1", "pose_k4")} | {"ridge_nmse": 0.2}
+
+
+@pytest.fixture(autouse=True)
+def record(tmp_path, monkeypatch):
+    """A grid that is whole only for MaskLAM on Meta-World, where its second point wins."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(protocol, "RECORD", tmp_path / "record.json")
+    grid = [
+        {"row": "MaskLAM", "env": "push", "lr": lr, "weight_decay": decay, "nmse": nmse}
+        for (lr, decay), nmse in zip(protocol.GRID, (0.3, 0.1, 0.2, 0.4))
+    ]
+    write_json(protocol.RECORD, {"grid": [*grid, grid[0] | {"row": "LAPO"}], "benchmark": []})
+
+
+@pytest.fixture
+def plan(capsys):
+    def commands(*arguments, further="", **options):
+        capsys.readouterr()
+        reproduce.main(reproduce.Args(*arguments, laptop=True, dry_run=True, **options), further.split())
+        return capsys.readouterr().out.replace("python -m ", "python ").splitlines()
+
+    return commands
+
+
+def parsed(command):
+    _, script, *words = shlex.split(command.partition(" && ")[0])
+    module = importlib.import_module(Path(script).stem)
+    return tyro.cli(module.Args, default=module.defaults(words[1], False, True), args=words)
+
+
+def finish(command, nmse, probes="python evaluate.py"):
+    """Writes what a command of the plan would."""
+    command, _, evaluation = command.partition(" && ")
+    words = shlex.split(command)
+    script = Path(words[1])
+    env, variant, seed = (value_of(words, name, "") for name in ("env", "variant", "seed"))
+    run = written_runs.write_run(Path("runs/benchmark"), script.stem, env, variant, int(seed), nmse)
+    assert str(run) in evaluation.split()
+    shutil.copy(script if script.suffix else ROOT / f"{script}.py", run)
+    result = read_json(run / "result.json")
+    result["args"] |= {"variant": variant, "lam_lr": 0.1, "weight_decay": 0.1}
+    result |= {"core_minutes": 1, "stages": {"lam": {"command": command, "commit": "", "machine": ""}}}
+    write_json(run / "result.json", result)
+    write_json(run / "evaluations/probes_branches=2000_masks=gt.json", PROBES | {"command": probes})
+
+
+def test_each_task_has_its_own_segmenter_and_four_have_all_rows(plan):
+    commands = plan("benchmark")
+    assert all(" --distill " in command for command in commands[:14])
+    counts = Counter(value_of(command.split(), "env", "") for command in commands[14:])
+    assert {counts.pop(env) for env in protocol.TASKS} == {3 * len(protocol.ROWS)}
+    assert list(counts.values()) == [1] * 10
+
+
+@pytest.mark.parametrize("env", ["cheetah-run", "pick-place"])
+def test_methods_have_one_width_and_probe_and_only_one_row_a_masked_input(plan, env):
+    runs = [parsed(command) for command in plan("benchmark", [env], seeds=1)[3:]]
+    assert {(args.latent_dim, args.probe_size, args.mask_source) for args in runs} == {(128, 300, "sam-distilled")}
+    assert [args.variant for args in runs if getattr(args, "idm_mask", False)] == ["MaskLAM-masked-input"]
+
+
+def test_the_grid_reaches_each_optimizer_and_has_other_episodes(plan):
+    data, *runs = map(parsed, plan("grid", ["push"]))
+    points = [(args.lam_lr, getattr(args, "lam_weight_decay", args.weight_decay)) for args in runs]
+    assert points == protocol.GRID * 5 and len({args.variant for args in runs}) == 20
+    assert data.seed != parsed(plan("benchmark", ["push"])[0]).seed
+
+
+def test_only_a_whole_grid_of_the_same_suite_chooses(plan):
+    args = parsed(plan("benchmark", ["door-open"], ["MaskLAM-masked-input"])[1])
+    assert (args.lam_lr, args.weight_decay) == protocol.GRID[1]
+    assert protocol.best_point("LAPO", "door-open") is protocol.best_point("MaskLAM", "hopper-hop") is None
+
+
+def test_a_copy_of_masklam_runs_as_its_row_and_gets_its_own(plan):
+    shutil.copy(ROOT / "masklam.py", "my_copy.py")
+    _, original, copy = plan("benchmark", ["reach"], ["MaskLAM", "my_copy"])
+    assert copy.partition("--env")[2] == original.partition("--env")[2].replace("MaskLAM", "my_copy").replace(
+        "/masklam/reach", "/my_copy/reach"
+    )
+    finish(copy, 0.25)
+    assert [run["row"] for run in protocol_results.read("benchmark", Path("runs/benchmark"))] == ["my_copy"]
+    assert "evaluate" not in plan("benchmark", ["reach"], ["my_copy"])[1]
+
+
+def test_only_runs_of_the_protocol_share_a_row(plan, tmp_path):
+    _, first, second, _, fourth, lapo, *_ = plan("benchmark", ["pick-place"], ["MaskLAM", "LAPO"], seeds=4)
+    finish(first, 0.1)
+    finish(second, 0.3)
+    finish(plan("benchmark", ["pick-place"], ["MaskLAM"], further="--latent-dim 512 --device cpu")[3], 0.05)
+    finish(fourth, 0.9, probes="python evaluate.py --branch-masks gt")
+    finish(lapo, 0.7)
+    for _ in range(2):
+        recording.main("benchmark", figure=tmp_path / "figure.png")
+    lines = protocol_results.table("benchmark", read_json(protocol.RECORD)["benchmark"]).splitlines()[2:]
+    assert [[line.split("|")[column].strip() for column in (2, 3, 4, 7)] for line in lines] == [
+        ["LAPO, no grid", "1", "0.700", "0.547"],
+        ["MaskLAM", "2", "0.200 ± 0.141", "0.132"],
+        ["MaskLAM, --latent-dim 512", "1", "0.050", ""],
+        ["the simulator's pose", "", "", ""],
+    ]
+    assert (tmp_path / "figure.png").exists()
+
+
+def test_mistakes_show_before_any_work(plan):
+    with pytest.raises(UserError, match="add --laptop"):
+        reproduce.main(reproduce.Args("benchmark"), [])
+    with pytest.raises(UserError, match=r"there is no nothing\.py"):
+        plan("benchmark", methods=["nothing"])
+    with pytest.raises(UserError, match="has no grid"):
+        plan("grid", methods=["DINOv2"])
