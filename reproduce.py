@@ -186,7 +186,7 @@ def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
             flags[1] = sam_masks(args.data_dir / env, distilled=flags[1] == "sam-distilled")
         command = python(script, env, args, "--seed", str(seed), *flags, *passed_on[script])
         name = re.sub(r" --(num-labels|stages)( \w+)+", "", f"{run} --env {env} --seed {seed}")
-        if args.experiment == "benchmark":
+        if args.experiment in protocol.EXPERIMENTS:
             command = protocol.with_probes(script, command)
         if variant := value_of(flags, "variant", ""):
             name = f"{script} --{variant} --env {env} --seed {seed}"

@@ -6,6 +6,7 @@ python -m benchmarks.protocol benchmark
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
@@ -15,12 +16,19 @@ from common.cli import read_json, start_script, write_json
 from reports import protocol, protocol_results
 
 
-def main(
-    experiment: Literal["benchmark", "grid"], /, runs_dir: Path | None = None, figure: Path = Path("docs/benchmark.png")
-) -> None:
+@dataclass
+class Args:
+    experiment: tyro.conf.Positional[Literal["benchmark", "grid"]]
+    runs_dir: Path | None = None
+    """None: where reproduce.py puts them"""
+    figure: Path = Path("docs/benchmark.png")
+
+
+def main(args: Args) -> None:
+    experiment = args.experiment
     record = read_json(protocol.RECORD)
     merged = {}
-    for run in record[experiment] + protocol_results.read(experiment, runs_dir or Path("runs", experiment)):
+    for run in record[experiment] + protocol_results.read(experiment, args.runs_dir or Path("runs", experiment)):
         point = (run["lr"], run["weight_decay"]) if experiment == "grid" else ()
         command = re.sub(r" --\w+-(dir|checkpoint) \S+", "", run["command"])
         merged[run["env"], run["row"], run["seed"], point] = run | {"command": command}
@@ -28,9 +36,9 @@ def main(
     write_json(protocol.RECORD, record | {experiment: results})
     print(protocol_results.table(experiment, results))
     if experiment == "benchmark":
-        protocol_results.draw(results, figure)
+        protocol_results.draw(results, args.figure)
 
 
 if __name__ == "__main__":
     start_script()
-    tyro.cli(main, description=__doc__)
+    main(tyro.cli(Args, description=__doc__))

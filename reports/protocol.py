@@ -57,9 +57,9 @@ def scripts(experiment: str, rows: list[str]) -> list[str]:
 
 
 def best_point(row: str, env: str) -> tuple[float, float] | None:
-    """Of the recorded grid on the suite of `env`; None unless all of it has run."""
+    """Of the recorded grid on the suite of `env`, by both probes; None unless all of it has run."""
     errors = {
-        (run["lr"], run["weight_decay"]): run["nmse"]
+        (run["lr"], run["weight_decay"]): run["nmse"] * run["counterfactual_k4"]
         for run in read_json(RECORD)["grid"]
         if run["row"] == row and is_meta_world(run["env"]) == is_meta_world(env)
     }

@@ -47,7 +47,7 @@ def run_result(experiment: str, run: Any) -> Result | None:
     result = read_json(run.folder / "result.json")
     stage, args = result["stages"]["lam"], result["args"]
     probes = protocol.probes_file(run.folder)
-    if experiment == "benchmark" and not probes:
+    if not probes:
         print(f"left out: {run.folder} has no probes; run its command again")
         return None
     row = run.variant.partition("_")[0]
@@ -67,7 +67,7 @@ def run_result(experiment: str, run: Any) -> Result | None:
         "untrained": result["untrained"]["nmse"],
         "core_minutes": run.core_minutes,
         **result["trained"],
-        **(read_json(probes) if probes else {}),
+        **read_json(probes),
         **{name: stage[name] for name in ("command", "commit", "machine")},
     }
 
@@ -105,11 +105,9 @@ def as_frame(results: list[Result]) -> pd.DataFrame:
 
 
 def table(experiment: str, results: list[Result]) -> str:
-    """In Markdown: the grid's NMSE; or the benchmark's means over seeds, with the deviations of the two main probes."""
+    """Means over seeds in Markdown, with the deviations of the two main probes."""
     if experiment == "grid":
-        errors = pd.DataFrame(results).pivot_table("nmse", ["env", "row"], ["lr", "weight_decay"])
-        errors.columns = [f"lr {lr:g}, decay {decay:g}" for lr, decay in errors.columns]
-        return errors.rename_axis(["task", "method"]).reset_index().to_markdown(index=False, floatfmt=".3f")
+        results = [run | {"row": "{row}, lr {lr:g}, decay {weight_decay:g}".format(**run)} for run in results]
     groups = as_frame(results).reindex(columns=["env", "row", "seed", *COLUMNS]).groupby(["env", "row"], sort=False)
     cells = pd.DataFrame({"seeds": groups.seed.count().map(lambda count: str(count or ""))})
     for name, (title, decimals) in COLUMNS.items():

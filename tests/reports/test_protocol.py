@@ -26,8 +26,8 @@ def record(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(protocol, "RECORD", tmp_path / "record.json")
     grid = [
-        {"row": "MaskLAM", "env": "push", "lr": lr, "weight_decay": decay, "nmse": nmse}
-        for (lr, decay), nmse in zip(protocol.GRID, (0.3, 0.1, 0.2, 0.4))
+        {"row": "MaskLAM", "env": "push", "lr": lr, "weight_decay": decay, "nmse": nmse, "counterfactual_k4": k4}
+        for (lr, decay), nmse, k4 in zip(protocol.GRID, (0.1, 0.2, 0.4, 0.4), (1, 0.4, 0.3, 1))
     ]
     write_json(protocol.RECORD, {"grid": [*grid, grid[0] | {"row": "LAPO"}], "benchmark": []})
 
@@ -111,7 +111,7 @@ def test_only_runs_of_the_protocol_share_a_row(plan, tmp_path):
     finish(fourth, 0.9, probes="python evaluate.py --branch-masks gt")
     finish(lapo, 0.7)
     for _ in range(2):
-        recording.main("benchmark", figure=tmp_path / "figure.png")
+        recording.main(recording.Args("benchmark", figure=tmp_path / "figure.png"))
     lines = protocol_results.table("benchmark", read_json(protocol.RECORD)["benchmark"]).splitlines()[2:]
     assert [[line.split("|")[column].strip() for column in (2, 3, 4, 7)] for line in lines] == [
         ["LAPO, no grid", "1", "0.700", "0.547"],
