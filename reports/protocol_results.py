@@ -139,7 +139,8 @@ def draw(results: list[Result], path: Path) -> None:
     for axis, (env, of_task) in zip(axes, tasks):
         for place, name in enumerate(names):
             own = of_task[of_task.row == name]
-            axis.scatter(own.ridge_nmse, own.counterfactual_k4, c=f"C{place}", marker="x+osD^vP"[place % 8], label=name)
+            style = f"C{place % 10}{'x+osD^vP'[place % 8]}"
+            axis.plot(own.ridge_nmse, own.counterfactual_k4, style, fillstyle="none", markersize=9, label=name)
         axis.axhline(1, color="gray", linestyle=":", label="chance")
         axis.axhline(of_task.counterfactual_k4[of_task.row == POSE].item(), color="gray", linestyle="--", label=POSE)
         axis.set(title=env, xlabel="ridge NMSE of the expert's actions", xlim=0, ylim=(0, 1.1))

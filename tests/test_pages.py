@@ -128,5 +128,5 @@ def test_anchors_name_a_heading(page):
 
 
 def test_no_record_names_an_absolute_path():
-    for record in (ROOT / "benchmarks/results").glob("*.json"):
+    for record in (*ROOT.glob("benchmarks/results/*.json"), *ROOT.glob("reports/*.json")):
         assert not re.findall(r'[ "=]/\w+/[^\s"]*', record.read_text()), record.name

@@ -15,7 +15,7 @@ from checkout import ROOT
 import reproduce
 from benchmarks.overnight import label_budgets, suite_means
 from common.cli import UserError, read_json, write_json
-from reports import claims, recorded
+from reports import claims, protocol, protocol_results, recorded
 from reports.paper import DCS
 from reports.runs import read_runs, settings_of
 from reports.summary import summary
@@ -150,12 +150,17 @@ def test_each_label_budget_has_its_score_and_the_error_of_its_own_actions(tmp_pa
     ]
 
 
-def test_the_readmes_figures_are_the_records():
-    runs = recorded.read()
-    *_, means = cells(suite_means(runs))
-    (narrow,) = runs.nmse[(runs.env == "cheetah-run") & (runs.settings == frozenset({"latent-dim=256"}))]
-    quoted = [row[2] for row in cells((ROOT / "README.md").read_text()) if "NMSE" in row[1]]
-    assert quoted == [means[2], means[5], f"{narrow:.3f}"]
+def test_the_benchmarks_tables_are_its_record():
+    runs = read_json(protocol.RECORD)["benchmark"]
+    expected = cells(protocol_results.table("benchmark", runs))
+    assert cells((ROOT / "docs/results.md").read_text())[: len(expected)] == expected
+    means = pd.DataFrame(runs).groupby(["env", "row"]).mean(numeric_only=True)
+    _, *rows = cells((ROOT / "README.md").read_text())
+    assert rows
+    for _, name, *quoted, _ in rows:
+        env, actions = name.split(", ")
+        errors = means.nmse if actions == "expert" else means.counterfactual_k4
+        assert quoted == [f"{errors[env, row]:.2f}" for row in ("MaskLAM", "LAPO", "silhouettes")]
 
 
 def test_the_record_has_each_run_of_the_plan_once_and_the_manual_has_their_time():
