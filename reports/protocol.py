@@ -98,7 +98,8 @@ def planned_runs(experiment: str, envs: list[str], rows: list[str], seeds: int |
 
 def dataset_flags(experiment: str, env: str) -> list[str]:
     """Of make_dataset.py."""
-    flags = by_field(overnight.dataset_flags(env, needs_clean=False)) | {"renders": []}
+    flags = by_field(overnight.dataset_flags(env, needs_clean=False))
+    flags.pop("renders", None)
     if experiment == "grid":
         flags |= by_field(f"--seed 7 {GRID_DATA.get(env, '')}".split())
     return list(itertools.chain(*flags.values()))

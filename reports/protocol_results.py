@@ -88,7 +88,8 @@ def read(experiment: str, runs_dir: Path) -> list[Result]:
 def as_frame(results: list[Result]) -> pd.DataFrame:
     """In the order of the table, with the paper's NMSE, and with the simulator's pose as a row of each task."""
     numbers = read_json(PAPER)["nmse"]
-    rows, poses = [], {}
+    rows: list[Result] = []
+    poses: dict[str, Result] = {}
     for run in results:
         method = "MaskLAM@SAM" if run["row"] == "MaskLAM" else run["row"].removesuffix(", no grid")
         paper = {
@@ -134,7 +135,7 @@ def draw(results: list[Result], path: Path) -> None:
     runs = as_frame([run for run in results if run["env"] in protocol.TASKS])
     names = list(runs.row[runs.row != POSE].unique())
     tasks = runs.groupby("env")
-    options = {"sharey": True, "squeeze": False, "layout": "constrained"}
+    options: dict[str, Any] = {"sharey": True, "squeeze": False, "layout": "constrained"}
     figure, (axes,) = pictures.plt.subplots(1, len(tasks), figsize=(2 + 3.3 * len(tasks), 3.6), **options)
     for axis, (env, of_task) in zip(axes, tasks):
         for place, name in enumerate(names):
