@@ -312,12 +312,12 @@ def model_inputs(batch: Batch, args: Args) -> Tensor:
 
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Mean squared error of the predicted next frame over all pixels (the paper's equation 1)."""
-    window = model_inputs(batch, args)
-    if args.predict_later and not args.part_motion:  # added
-        window = with_target(window, True, args.keypoint_flow)
+    # `with_target` changes nothing in the paper. The IDM of --part-motion needs o_{t+1} before it is replaced.
+    window = with_target(model_inputs(batch, args), args.predict_later and not args.part_motion, args.keypoint_flow)
     z = model.infer(window)
+    window = with_target(window, args.part_motion)
     prediction = model.predict(window, z)
-    loss = F.mse_loss(prediction.float(), window[:, -1 if args.predict_later else NEXT])
+    loss = F.mse_loss(prediction.float(), window[:, NEXT])
     if args.part_motion:  # added
         loss = loss + model.idm.forecast_loss(z)
     return {"loss": loss}

@@ -367,12 +367,12 @@ def masked_error(prediction: Tensor, target: Tensor, mask: Tensor, norm: str) ->
 
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Equation 3: |M_{t+1} (FDM(o_t, z) - o_{t+1})|^2 / |M_{t+1}|, where z = IDM(o_t, o_{t+k})."""
-    window = model_inputs(batch, args)
-    if args.predict_later and not args.part_motion:  # added
-        window = with_target(window, True, args.keypoint_flow)
+    # `with_target` changes nothing in the paper. The IDM of --part-motion needs o_{t+1} before it is replaced.
+    window = with_target(model_inputs(batch, args), args.predict_later and not args.part_motion, args.keypoint_flow)
     z = model.infer(window)
+    window = with_target(window, args.part_motion)
     prediction, predicted_mask = model.predict(window, z).float().tensor_split([3], dim=1)
-    target, mask = window[:, -1 if args.predict_later else NEXT].split([3, 1], dim=1)
+    target, mask = window[:, NEXT].split([3, 1], dim=1)
     loss = masked_error(prediction, target, mask, args.mask_norm) if args.loss_mask else F.mse_loss(prediction, target)
     if args.predict_mask:  # added: cross-entropy; the predicted mask is in [-1/2, 1/2], as colors are
         likelihood = torch.where(mask > 0.5, 0.5 + predicted_mask, 0.5 - predicted_mask)
