@@ -44,7 +44,8 @@ def parse(command: str) -> None:
         tyro.cli(module.Source, args=words)
     elif script == "reproduce.py":  # flags that it does not know go to the method scripts
         words = ["masklam" if word == "mine" else word for word in words]
-        by_task = module.run_commands(*tyro.cli(module.Args, args=words, return_unknown_args=True))
+        args, further = tyro.cli(module.Args, args=words, return_unknown_args=True)
+        by_task = module.run_commands(args, further + ["--laptop"] * args.laptop)
         runs = [run.removeprefix("python ") for runs in by_task.values() for run in runs.values()]
         for run in {run.partition(" --")[0]: run for run in runs}.values():  # one of each script
             parse(run)
