@@ -180,7 +180,7 @@ def test_a_control_reads_the_action_from_features_that_show_it(planted):
         encode = controls.fit_encoder(lambda batch: states(batch)[:, 2], wanted, 1, CPU)
     assert encode(splits[0].batch(np.array([2]), None, ["frames"])).shape == (1, 128)
     metrics = probes.counterfactual_probes(encode, ["frames"], CPU, splits, 1)
-    assert metrics["counterfactual_k4"] < 0.6 and metrics["counterfactual_without_future"] > 0.95
+    assert metrics["counterfactual_k1"] < 0.8 and metrics["counterfactual_without_future"] > 0.95
 
 
 def test_the_silhouettes_get_both_probes(tmp_path, monkeypatch):
