@@ -34,7 +34,7 @@ def main(args: Args) -> None:
         merged[run["env"], run["row"], run["seed"], point] = run | {"command": command}
     results = [merged[key] for key in sorted(merged)]
     write_json(protocol.RECORD, record | {experiment: results})
-    print(protocol_results.table(experiment, results))
+    print(*protocol_results.tables(experiment, results), sep="\n\n")
     if experiment == "benchmark":
         protocol_results.draw(results, args.figure)
 

@@ -47,6 +47,8 @@ def run_result(experiment: str, run: Any) -> Result | None:
     result = read_json(run.folder / "result.json")
     stage, args = result["stages"]["lam"], result["args"]
     probes = protocol.probes_file(run.folder)
+    if not probes and experiment == "benchmark" and run.env not in protocol.TASKS:  # of --branches 0
+        probes = next(run.folder.glob("evaluations/probes.json"), None)
     if not probes:
         print(f"left out: {run.folder} has no probes; run its command again")
         return None
@@ -98,8 +100,9 @@ def as_frame(results: list[Result]) -> pd.DataFrame:
             for env, pair in numbers[suite.lower()]["distractor"].get(method, {}).items()
         }
         rows.append(run | {"paper": paper.get(run["env"])})
-        pose = {f"counterfactual_{k}": run[f"counterfactual_pose_{k}"] for k in ("k1", "k4")}
-        poses.setdefault(run["env"], {"row": POSE, "env": run["env"], **pose})
+        if "counterfactual_k4" in run:
+            pose = {f"counterfactual_{k}": run[f"counterfactual_pose_{k}"] for k in ("k1", "k4")}
+            poses.setdefault(run["env"], {"row": POSE, "env": run["env"], **pose})
     places = {row: place for place, row in enumerate(protocol.ROWS)}
     rows.sort(key=lambda run: places.get(run["row"].partition(",")[0], len(places)))
     return pd.DataFrame([*rows, *poses.values()]).sort_values("env", kind="stable")
@@ -118,15 +121,38 @@ def table(experiment: str, results: list[Result]) -> str:
     return escape_table(cells, escape_markdown).to_markdown(index=False, disable_numparse=True)
 
 
+def beside_paper(results: list[Result]) -> str:
+    """MaskLAM's NMSE on the paper's tasks in Markdown, with the mean of each suite that has all its tasks."""
+    titles = {"nmse": "NMSE", "paper": "paper's", "untrained": "untrained", "nmse_without_future": "without future"}
+    runs = as_frame(results).query("row == 'MaskLAM'").set_index("env")
+    tasks = runs.reindex(columns=titles).astype(float).groupby("env").mean()
+    parts = []
+    for suite, envs in zip(("Control Suite", "Meta-World"), SUITES.values()):
+        part = tasks.reindex(envs)
+        part.loc[f"**{suite}**"] = part.mean(skipna=False)
+        parts.append(part)
+    cells = pd.concat(parts).dropna(subset="nmse").rename(columns=titles).rename_axis("task")
+    return cells.to_markdown(floatfmt=".3f")
+
+
+def tables(experiment: str, results: list[Result]) -> list[str]:
+    """That of the runs with both probes; and `beside_paper` if MaskLAM has run on more than the main tasks."""
+    others = [run for run in results if run["row"] == "MaskLAM" and run["env"] not in protocol.TASKS]
+    if experiment == "grid" or not others:
+        return [table(experiment, results)]
+    compared = [run for run in results if run not in others or "counterfactual_k4" in run]
+    return [*([table(experiment, compared)] if compared else []), beside_paper(results)]
+
+
 def summary(experiment: str, runs_dir: Path, envs: list[str]) -> str:
     """The table of a folder's runs on these tasks, or on all; and that of our record on the same ones."""
     results = [run for run in read(experiment, runs_dir) if not envs or run["env"] in envs]
     if not results:
         raise UserError(f"{runs_dir} has no finished runs of these tasks; add --jobs to run them")
-    parts = [table(experiment, results)]
+    parts = tables(experiment, results)
     tasks = {run["env"] for run in results}
     if ours := [run for run in read_json(protocol.RECORD)[experiment] if run["env"] in tasks]:
-        parts += ["Our record, on a reduced DAVIS. For equal data, run these rows too:", table(experiment, ours)]
+        parts += ["Our record, on a reduced DAVIS. For equal data, run these rows too:", *tables(experiment, ours)]
     return "\n\n".join(parts)
 
 

@@ -16,6 +16,7 @@ from benchmarks import protocol as recording
 from common.cli import UserError, read_json, write_json
 from reports import protocol, protocol_results
 from reports.flags import value_of
+from reports.paper import DCS
 
 PROBES = {f"counterfactual_{name}": 0.5 for name in ("k1", "k4", "pose_k1", "pose_k4")} | {"ridge_nmse": 0.2}
 
@@ -129,3 +130,20 @@ def test_mistakes_show_before_any_work(plan):
         plan("benchmark", methods=["nothing"])
     with pytest.raises(UserError, match="has no grid"):
         plan("grid", methods=["DINOv2"])
+
+
+def test_only_a_further_task_counts_without_branches(plan):
+    for env in ("reach", "pick-place"):
+        finish(plan("benchmark", [env], ["MaskLAM"])[1], 0.25)
+        (path,) = Path("runs").glob(f"**/{env}/**/probes_*.json")
+        write_json(path.with_name("probes.json"), {"ridge_nmse": 0.2})
+        path.unlink()
+    _, _, row = protocol_results.summary("benchmark", Path("runs/benchmark"), []).splitlines()
+    assert row.replace(" ", "").startswith("|reach|0.250|")
+
+
+def test_a_suites_mean_weighs_tasks_alike_and_needs_all_of_them():
+    runs = [{"row": "MaskLAM", "env": env, "nmse": 0.2} for env in (*DCS, "push")]
+    runs += [runs[0] | {"nmse": 1.0}, runs[0] | {"row": "MaskLAM, --latent-dim 512", "nmse": 9}]
+    *_, mean, last = protocol_results.beside_paper(runs).replace(" ", "").splitlines()
+    assert mean.startswith("|**ControlSuite**|0.300|0.233|") and last.startswith("|push|")
