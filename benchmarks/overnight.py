@@ -1,4 +1,4 @@
-"""Adds the finished runs of reproduce.py --laptop to the record, and makes the manual's figure and tables from it.
+"""Adds the finished runs of reproduce.py --laptop to the record, and makes tables and a figure from it.
 
 python -m benchmarks.overnight
 """

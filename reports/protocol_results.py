@@ -12,6 +12,7 @@ import pandas as pd
 from common import pictures
 from common.cli import UserError, read_json
 from common.run import FREE
+from common.tasks import is_meta_world
 from reports import protocol
 from reports.flags import by_field
 from reports.page import escape_markdown, escape_table
@@ -105,7 +106,7 @@ def as_frame(results: list[Result]) -> pd.DataFrame:
             poses.setdefault(run["env"], {"row": POSE, "env": run["env"], **pose})
     places = {row: place for place, row in enumerate(protocol.ROWS)}
     rows.sort(key=lambda run: places.get(run["row"].partition(",")[0], len(places)))
-    return pd.DataFrame([*rows, *poses.values()]).sort_values("env", kind="stable")
+    return pd.DataFrame(sorted([*rows, *poses.values()], key=lambda run: (is_meta_world(run["env"]), run["env"])))
 
 
 def table(experiment: str, results: list[Result]) -> str:
@@ -123,7 +124,7 @@ def table(experiment: str, results: list[Result]) -> str:
 
 def beside_paper(results: list[Result]) -> str:
     """MaskLAM's NMSE on the paper's tasks in Markdown, with the mean of each suite that has all its tasks."""
-    titles = {"nmse": "NMSE", "paper": "paper's", "untrained": "untrained", "nmse_without_future": "without future"}
+    titles = {"nmse": "NMSE", "paper": "paper's", "nmse_without_future": "without future"}
     runs = as_frame(results).query("row == 'MaskLAM'").set_index("env")
     tasks = runs.reindex(columns=titles).astype(float).groupby("env").mean()
     parts = []
@@ -160,9 +161,9 @@ def draw(results: list[Result], path: Path) -> None:
     """One probe against the other, with a point for each run and a panel for each of the main tasks."""
     runs = as_frame([run for run in results if run["env"] in protocol.TASKS])
     names = list(runs.row[runs.row != POSE].unique())
-    tasks = runs.groupby("env")
+    tasks = runs.groupby("env", sort=False)
     options: dict[str, Any] = {"sharey": True, "squeeze": False, "layout": "constrained"}
-    figure, (axes,) = pictures.plt.subplots(1, len(tasks), figsize=(2 + 3.3 * len(tasks), 3.6), **options)
+    figure, (axes,) = pictures.plt.subplots(1, len(tasks), figsize=(2 + 2.5 * len(tasks), 3.6), **options)
     for axis, (env, of_task) in zip(axes, tasks):
         for place, name in enumerate(names):
             own = of_task[of_task.row == name]
@@ -170,7 +171,7 @@ def draw(results: list[Result], path: Path) -> None:
             axis.plot(own.ridge_nmse, own.counterfactual_k4, style, fillstyle="none", markersize=9, label=name)
         axis.axhline(1, color="gray", linestyle=":", label="chance")
         axis.axhline(of_task.counterfactual_k4[of_task.row == POSE].item(), color="gray", linestyle="--", label=POSE)
-        axis.set(title=env, xlabel="ridge NMSE of the expert's actions", xlim=0, ylim=(0, 1.1))
+        axis.set(title=env, xlabel="ridge NMSE of expert actions", xlim=0, ylim=(0, 1.1))
     axes[0].set_ylabel("NMSE of random actions, k = 4")
     figure.legend(*axes[0].get_legend_handles_labels(), loc="outside right center", frameon=False)
     pictures.save(figure, path)

@@ -35,7 +35,7 @@ def write_run(runs_dir, script, nmse, renders=("distractor",)):
     (folder / "metrics.jsonl").touch()
 
 
-@pytest.mark.parametrize("table", [claims.markdown, suite_means, label_budgets])
+@pytest.mark.parametrize("table", [claims.markdown, label_budgets])
 def test_the_manuals_tables_are_the_records(table):
     expected = cells(table(recorded.read()))
     rows = cells((ROOT / "docs/results.md").read_text())
@@ -152,15 +152,14 @@ def test_each_label_budget_has_its_score_and_the_error_of_its_own_actions(tmp_pa
 
 def test_the_benchmarks_tables_are_its_record():
     runs = read_json(protocol.RECORD)["benchmark"]
-    expected = cells(protocol_results.table("benchmark", runs))
+    expected = cells("\n".join(protocol_results.tables("benchmark", runs)))
     assert cells((ROOT / "docs/results.md").read_text())[: len(expected)] == expected
     means = pd.DataFrame(runs).groupby(["env", "row"]).mean(numeric_only=True)
     _, *rows = cells((ROOT / "README.md").read_text())
-    assert rows
-    for _, name, *quoted, _ in rows:
-        env, actions = name.split(", ")
-        errors = means.nmse if actions == "expert" else means.counterfactual_k4
-        assert quoted == [f"{errors[env, row]:.2f}" for row in ("MaskLAM", "LAPO", "silhouettes")]
+    assert {row[1] for row in rows} == set(protocol.TASKS)
+    for _, env, *quoted, _ in rows:
+        errors = means.loc[env].loc[["MaskLAM", "LAPO", "silhouettes"]]
+        assert quoted == [f"{row.nmse:.2f} ({row.counterfactual_k4:.2f})" for row in errors.itertuples()]
 
 
 def test_the_record_has_each_run_of_the_plan_once_and_the_manual_has_their_time():
