@@ -7,18 +7,24 @@ pin = $(shell grep -o '^$(1)==[^; ]*' requirements.txt)
 SEED ?= 1
 # FLAGS go to the training runs of quickstart, cheetah and policy, as in FLAGS=--compile. DEVICE=cpu ignores the GPU.
 DEVICE = $(patsubst --device=%,%,$(lastword auto $(filter --device=%,$(subst --device ,--device=,$(strip $(FLAGS))))))
-# The quick start is --laptop with fewer videos, labels and updates.
-START := --env cheetah-run --data-dir data/quickstart
-SHORTER := --laptop --num-labels 2000 --latent-dim 256 --probe-size 640 --lam-updates 500 --decoder-updates 1500
-SHORTER += --policy-updates 1500 --eval-episodes 16 --eval-steps 300 --eval-envs 2
+# Up to 0.24.1 the quick start had a fixed camera. If its data or runs are here, today's get folders of their own.
+SUFFIX := $(shell grep -qs 'camera_scale": 0.0,' data/quickstart/*/meta.json runs/*/cheetah-run/start-*/*/args.json && echo -camera)
+# The quick start is --laptop under the paper's camera and color distractors, with fewer videos, labels and updates.
+START := --env cheetah-run --data-dir data/quickstart$(SUFFIX)
+SHORTER := --laptop --num-labels 500 --latent-dim 128 --probe-size 640 --lam-updates 500 --decoder-updates 500
+SHORTER += --policy-updates 1500 --eval-episodes 32 --eval-steps 200 --eval-envs 2
+# The best of the benchmark's grid for each of the two methods.
+TUNED := --lam-lr 0.003 --weight-decay 1
 # Its masks. sam: of the shipped segmenter, which was distilled from SAM 2.1; gt: the simulator's.
 MASKS ?= sam
-RUN = $(START) $(SHORTER) --mask-source $(MASKS) --variant start-$(MASKS) --seed $(SEED) --device $(DEVICE) $(FLAGS)
-LAPO_RUN := runs/lapo/cheetah-run/start-$(MASKS)/seed$(SEED)
-MASKLAM_RUN := runs/masklam/cheetah-run/start-$(MASKS)/seed$(SEED)
+VARIANT := start-$(MASKS)$(SUFFIX)
+RUN = $(START) $(SHORTER) $(TUNED) --mask-source $(MASKS) --variant $(VARIANT) --seed $(SEED) --device $(DEVICE) $(FLAGS)
+LAPO_RUN := runs/lapo/cheetah-run/$(VARIANT)/seed$(SEED)
+MASKLAM_RUN := runs/masklam/cheetah-run/$(VARIANT)/seed$(SEED)
 LAPO_LOG := runs/logs/quickstart-lapo.log
-MASKS_FIGURE := data/quickstart/cheetah-run/$(if $(filter sam,$(MASKS)),sam,episodes).png
+MASKS_FIGURE := data/quickstart$(SUFFIX)/cheetah-run/$(if $(filter sam,$(MASKS)),sam,episodes).png
 VIDEO := runs/quickstart.mp4
+FILM := --titles LAPO MaskLAM --returns --episodes 3 --steps 200
 # Threads of each of the quick start's two parallel jobs.
 HALF_THE_CORES = OMP_NUM_THREADS=$$(( ($$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1) / 2 ))
 
@@ -63,9 +69,9 @@ check-device: $(INSTALLED)
 
 # The minutes are estimates for two idle cores; benchmarks/results/quickstart_cpu.json has a measurement.
 quickstart: check-device
-	@printf '\n[1/4] Rendering cheetah-run with moving backgrounds (about 2 minutes)\n'
-	$(BIN)/python make_dataset.py $(START) --laptop --seed 2 --episode-length 500 --shard-transitions 2000 \
-	    --train-transitions 22000 --test-transitions 2000
+	@printf '\n[1/4] Rendering cheetah-run with moving backgrounds, camera and colors (about 2 minutes)\n'
+	$(BIN)/python make_dataset.py $(START) --laptop --seed 2 --episode-length 250 --shard-transitions 1000 \
+	    --train-transitions 20000 --test-transitions 2000 --num-videos 16 --camera-scale 0.1 --color-scale 0.1
 ifeq ($(MASKS),sam)
 	@printf '\n[2/4] Masking all frames with the shipped segmenter, distilled from SAM 2.1 (about a minute)\n'
 	$(BIN)/python make_masks.py $(START) --student pretrained/cheetah-segmenter.pt --device $(DEVICE)
@@ -76,8 +82,7 @@ endif
 	@$(MAKE) --no-print-directory --jobs 2 quickstart-lapo quickstart-masklam
 	@printf '\n[4/4] Comparing the two (seconds). Lower is better for NMSE and the background share\n'
 	$(BIN)/python make_figures.py --compare $(LAPO_RUN) $(MASKLAM_RUN)
-	$(BIN)/python -m benchmarks.animation $(LAPO_RUN) --others $(MASKLAM_RUN) --titles LAPO MaskLAM \
-	    --side-by-side --typical --episodes 1 --steps 300 --output $(VIDEO)
+	$(BIN)/python -m benchmarks.animation $(LAPO_RUN) --others $(MASKLAM_RUN) $(FILM) --output $(VIDEO)
 	@printf '\nOpen %s for both cheetahs, %s for the masks, and %s for the predicted frames\n' \
 	    $(VIDEO) $(MASKS_FIGURE) $(MASKLAM_RUN)/world_model.png
 
@@ -87,7 +92,7 @@ quickstart-lapo:
 	@sed -n '/saved script/p' $(LAPO_LOG)
 
 quickstart-masklam:
-	$(HALF_THE_CORES) $(BIN)/python masklam.py $(RUN)
+	$(HALF_THE_CORES) $(BIN)/python masklam.py --no-idm-mask $(RUN)
 
 # From nothing to a cheetah that runs, and its video.
 cheetah: check-device
@@ -126,4 +131,4 @@ lint: $(INSTALLED)
 	$(BIN)/mypy
 
 clean:
-	rm -rf .venv data/quickstart runs/lapo/cheetah-run/start-* runs/masklam/cheetah-run/start-* $(VIDEO)
+	rm -rf .venv data/quickstart data/quickstart-camera runs/lapo/cheetah-run/start-* runs/masklam/cheetah-run/start-* $(VIDEO)

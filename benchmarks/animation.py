@@ -42,6 +42,8 @@ class Args:
     """for each frame of a GIF"""
     typical: bool = False
     """not the first evaluation episodes, but those whose recorded returns are closest to each run's median"""
+    returns: bool = False
+    """the title above each episode, with its return so far"""
 
 
 def play(run: Controller, env: gymnasium.Env, render: str, seed: int, steps: int) -> tuple[np.ndarray, np.ndarray]:
@@ -94,8 +96,12 @@ def draw_row(folder: Path, title: str, args: Args) -> np.ndarray:
     row = np.concatenate(episodes, axis=2)[::stride]
     zoom = max(1, WIDTH // row.shape[1])
     row = row.repeat(zoom, axis=1).repeat(zoom, axis=2)
-    titles = [f"{title}: {total:.0f}" if args.side_by_side else title for total in returns[0][::stride]]
-    return np.concatenate([np.stack([draw_header(each, row.shape[2]) for each in titles]), row], axis=1)
+    titled = returns if args.returns else returns[:1]
+    headers = []
+    for totals in titled:
+        titles = [f"{title}: {total:.0f}" if args.side_by_side or args.returns else title for total in totals[::stride]]
+        headers.append(np.stack([draw_header(each, row.shape[2] // len(titled)) for each in titles]))
+    return np.concatenate([np.concatenate(headers, axis=2), row], axis=1)
 
 
 def draw_header(title: str, width: int, size: int = 24) -> np.ndarray:

@@ -1,6 +1,7 @@
 """What `make` runs and prints, with a Python that notes its commands."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -9,6 +10,8 @@ from pathlib import Path
 import pytest
 import torch
 from checkout import ROOT
+
+from common.cli import write_json
 
 PYTHON = f"""#!/bin/sh
 case "$*" in
@@ -43,6 +46,21 @@ def test_the_quick_start_prints_no_recipe_and_passes_flags_to_both_runs():
     assert [line.split()[0] for line in printed.splitlines() if line] == ["[1/4]", "[2/4]", "[3/4]", "[4/4]", "Open"]
     assert {command.split()[0] for command in commands if "--compile" in command} == {"lapo.py", "masklam.py"}
     assert "make_masks.py" in commands[1] and "--device cpu" in commands[1]
+
+
+@pytest.mark.parametrize("scale, suffix", [(0.0, "-camera"), (0.1, "")])
+@pytest.mark.parametrize(
+    "path, key",
+    [
+        ("data/quickstart/cheetah-run/meta.json", "camera_scale"),
+        ("runs/lapo/cheetah-run/start-gt/seed2/args.json", "data.camera_scale"),
+    ],
+)
+def test_the_quick_start_leaves_the_folders_of_one_with_a_fixed_camera(path, key, scale, suffix):
+    write_json(Path(path), {key: scale, "seed": 2})
+    printed, _ = make("--dry-run", "quickstart")
+    assert set(re.findall(r"data/quickstart[\w-]*", printed)) == {f"data/quickstart{suffix}"}
+    assert set(re.findall(r"\bstart-[\w-]*", printed)) == {f"start-sam{suffix}"}
 
 
 @pytest.mark.slow
