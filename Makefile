@@ -101,12 +101,14 @@ cheetah: check-device
 	    --seed $(SEED) --device $(DEVICE) $(FLAGS)
 	@printf '\nOpen %s\n' runs/masklam/cheetah-run/*laptop_mask-source=sam*/seed$(SEED)/policy-*.mp4
 
-# Videos of the models in pretrained/: the cheetahs of LAPO and MaskLAM, and a keypoint policy on push.
+# Videos of the models in pretrained/: the quick start's cheetahs, and a keypoint policy on push.
 demo: $(INSTALLED)
 	@$(MAKE) --no-print-directory --jobs 2 demo-cheetahs demo-push
 
 demo-cheetahs:
-	$(HALF_THE_CORES) $(BIN)/python -m benchmarks.cheetahs
+	$(HALF_THE_CORES) $(BIN)/python -m benchmarks.animation lapo-quickstart --others masklam-quickstart $(FILM) \
+	    --output runs/cheetahs.mp4
+	echo 'Watch runs/cheetahs.mp4 for the cheetahs of LAPO and MaskLAM'
 
 demo-push:
 	$(HALF_THE_CORES) $(BIN)/python -m benchmarks.demo

@@ -42,7 +42,7 @@ BRANCH_FLAGS = ("branches", "branch_masks", "branches_dir")
 @dataclass
 class Args:
     run: tyro.conf.Positional[Path]
-    """folder of the run, such as runs/masklam/push/default/seed1; or masklam-cheetah or lapo-cheetah"""
+    """folder of the run, such as runs/masklam/push/default/seed1; or a shipped one, such as masklam-cheetah"""
     episodes: int | None = None
     """episodes to play"""
     seed: int | None = None

@@ -43,7 +43,7 @@ class Args:
     data_dir: Path | None = None
     """folder of the data sets; None: where each run had them"""
     compare: list[Path] = field(default_factory=list)
-    """only print a short table of these runs: folders, or masklam-cheetah and lapo-cheetah"""
+    """only print a short table of these runs: folders, or shipped ones, such as masklam-cheetah"""
     quick: bool = False
     """only the runs that were made with --quick"""
     seeds: int = SEEDS

@@ -1,4 +1,4 @@
-"""Films the shipped LAPO and MaskLAM on held-out backgrounds: their policies, and the flow that each decodes from z.
+"""Films lapo-cheetah and masklam-cheetah on held-out backgrounds: their policies, and the flows decoded from z.
 
 python -m benchmarks.cheetahs
 """

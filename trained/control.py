@@ -26,7 +26,7 @@ from trained.loading import find_run, load_actor, load_script, load_weights
 class Controller:
     """The policy of a run of any method, baseline or keypoint_policy.py. Call it once for each frame of an episode.
 
-    folder: of the run; or a shipped one, masklam-cheetah or lapo-cheetah.
+    folder: of the run; or a shipped one, such as masklam-cheetah.
     num_labels: the label budget whose policy is used; None: the largest finished one.
     channels: the order of the colors in its frames, whichever the recordings had; None: rgb. OpenCV's is bgr.
     align: undo small moves of the camera and changes of the light; None: as the run did. Keypoint policies only.

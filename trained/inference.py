@@ -30,7 +30,7 @@ STACK = np.arange(-2, 1)  # the frames that a latent action model sees at time t
 class TrainedRun:
     """The networks of a run folder. Frames are uint8 RGB (T, H, W, 3), consecutive ones of a single episode.
 
-    folder: of the run; or a shipped one, masklam-cheetah or lapo-cheetah.
+    folder: of the run; or a shipped one, such as masklam-cheetah.
     num_labels: the label budget whose action decoder is used; None: the largest finished one.
     segmenter: a file of make_masks.py --distill; None: the one that made the run's masks.
     """

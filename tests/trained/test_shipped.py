@@ -9,7 +9,8 @@ import numpy as np
 import pytest
 
 from benchmarks import animation, cheetahs
-from common.cli import UserError
+from benchmarks.collect import describe
+from common.cli import UserError, read_json
 from common.sim.envs import make_test_env
 from trained.control import Controller
 from trained.inference import TrainedRun
@@ -21,8 +22,9 @@ def empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def test_they_take_at_most_12_mb():
-    assert 0 < sum(path.stat().st_size for path in SHIPPED.glob("*-cheetah/*")) <= 12e6
+@pytest.mark.parametrize("pair", ["cheetah", "quickstart"])
+def test_they_take_at_most_12_mb(pair):
+    assert 0 < sum(path.stat().st_size for path in SHIPPED.glob(f"*-{pair}/*")) <= 12e6
 
 
 def test_a_folder_of_the_same_name_comes_first(tmp_path):
@@ -67,8 +69,35 @@ def test_todays_scripts_still_fit_their_weights():
         assert shows_background == [name == "lapo-cheetah", True]  # no mask hides either flow
 
 
+def test_each_episode_of_the_demo_has_its_own_return(monkeypatch):
+    def play(controller, env, render, seed, steps):
+        return np.zeros((steps, 64, 64, 3), np.uint8), np.full(steps, next(totals))
+
+    totals = iter([3, 40])
+    monkeypatch.setattr(animation, "play", play)
+    run = find_run("lapo-quickstart")
+    (picture,) = animation.draw_row(run, "LAPO", animation.Args(run, episodes=2, steps=1, returns=True))
+    headers = [animation.draw_header(title, animation.WIDTH) for title in ("LAPO: 3", "LAPO: 40")]
+    np.testing.assert_array_equal(picture[: animation.HEADER], np.hstack(headers))
+
+
+@pytest.mark.parametrize("method", ["LAPO", "MaskLAM"])
+def test_the_quick_starts_record_has_the_shipped_run_and_the_manuals_returns(method):
+    name, root = f"{method.lower()}-quickstart", SHIPPED.parent
+    record = read_json(root / "benchmarks/results/quickstart_cpu.json")
+    runs = [run for run in record["runs"] if f"{method.lower()}.py" in run["command"]]
+    assert describe(find_run(name)) == runs[0]
+    assert TrainedRun(name, "cpu").latent_actions(np.zeros((2, 64, 64, 3), np.uint8)).shape == (1, 128)
+
+    policies = [run["policy-500"] for run in runs]
+    cells = ["{:.0f} ({:.0f} to {:.0f})".format(policy["return"], *policy["return_ci95"]) for policy in policies]
+    assert " | ".join(cells) in (root / "docs/results.md").read_text()
+    mean = np.mean([policy["return"] for policy in policies])
+    assert re.search(rf"{method} (returns )?{mean:.0f}\b", (root / "README.md").read_text())
+
+
 @pytest.mark.slow
-def test_the_demo_films_both(tmp_path, capsys):
+def test_the_video_of_flows_films_both(tmp_path, capsys):
     cheetahs.main(cheetahs.Args(tmp_path / "both.mp4", steps=11))
     assert re.search(r"LAPO \d+ and MaskLAM \d+", capsys.readouterr().out)
     with av.open(tmp_path / "both.mp4") as video:
