@@ -53,6 +53,7 @@ def experiments(methods: list[str], env: str) -> dict[str, tuple[list[str], list
     policies = [rows[name] for name in ("MaskLAM@GT", "LAPO", "BC", "IDM")]
     budgets = " ".join(map(str, BUDGETS[suite_of(env)]))
     losses = [f"masklam.py {UNMASKED_IDM}", f"masklam.py --no-loss-mask {UNMASKED_IDM}"]
+    occluded = [f"{run} --occlusion 0.75" for run in losses]
     ablations = [run for name, run in ABLATIONS.items() if "all masking" not in name]  # that is the main table's LAPO
 
     def stage_1(runs: list[str]) -> list[str]:
@@ -66,7 +67,7 @@ def experiments(methods: list[str], env: str) -> dict[str, tuple[list[str], list
         "main-table": (DCS + DMW, stage_1(methods or table)),
         "clean": (CLEAN, stage_1([f"{run} --no-distractors" for run in methods or policies[:2]])),
         "latent-dim": (SWEPT["dcs"], stage_1([f"{run} --latent-dim {size}" for run in losses for size in (64, 256)])),
-        "occlusion": (SWEPT["dcs"], sweep("--occlusion", 0.25, 0.5, 0.75)),
+        "occlusion": (SWEPT["dcs"], sweep("--occlusion", 0.25, 0.5, 0.75) + stage_1(occluded)),
         "mask-dilation": (SWEPT["dmw"], sweep("--mask-dilation", -3, 3)),
         "ablations": (ONE_PER_SUITE, stage_1([f"{run} {UNMASKED_IDM}" for run in ablations])),
     }

@@ -60,4 +60,4 @@ def test_the_whole_plan_gives_every_claim_a_figure_on_all_its_tasks(tmp_path, mo
     assert len(runs) == planned
     figures = "; ".join(claims.table(runs).ours).split("; ")
     lacking = [figure for figure in figures if not re.search(r": -?[\d.]+( \(.* over \w+\))?$", figure)]
-    assert lacking == ["with / without it at 75% < 1: not run"]
+    assert not lacking

@@ -90,8 +90,8 @@ def having(runs, word):
 def test_each_suite_gets_its_own_verdict(runs):
     table = claims.table(runs)
     others = table[table.verdict != "reproduced"]
-    assert others.verdict.tolist() == ["not tested", REFUTED]
-    assert "occlusion" in others.claim.iloc[0] and others.ours.iloc[1].startswith("without / with < 1: 1.50")
+    assert others.verdict.tolist() == [REFUTED]
+    assert others.ours.iloc[0].startswith("without / with < 1: 1.50")
     assert table.tasks[:2].tolist() == ["Control Suite", "Meta-World"]
 
 
