@@ -66,6 +66,12 @@ def best_point(row: str, env: str) -> tuple[float, float] | None:
     return min(GRID, key=errors.__getitem__) if errors.keys() >= set(GRID) else None
 
 
+def optimizer_flags(script: str, point: tuple[float, float] | None) -> str:
+    """Those of a point of the grid, to append to a command."""
+    decay = "--lam-weight-decay" if "lam_weight_decay" in declared(script) else "--weight-decay"
+    return f" --lam-lr {point[0]} {decay} {point[1]}" if point else ""
+
+
 def row_runs(experiment: str, row: str, env: str) -> list[str]:
     """The script and flags of a row's run, or of each point of its grid, which has the simulator's masks."""
     command, tuned_as = recipe(row)
@@ -76,12 +82,10 @@ def row_runs(experiment: str, row: str, env: str) -> list[str]:
         if experiment == "grid":
             raise UserError(f"--methods {row}: a control trains nothing, so it has no grid")
         return [command]
-    decay = "--lam-weight-decay" if "lam_weight_decay" in declared(script) else "--weight-decay"
     command += f" {STAGE_1} --variant {Path(row).name}"
     if experiment == "grid":
-        return [f"{command}_{lr}_{weight} --lam-lr {lr} {decay} {weight}" for lr, weight in GRID]
-    point = best_point(tuned_as, env)
-    return [f"{command} --lam-lr {point[0]} {decay} {point[1]}" if point else command]
+        return [f"{command}_{lr}_{decay}{optimizer_flags(script, (lr, decay))}" for lr, decay in GRID]
+    return [command + optimizer_flags(script, best_point(tuned_as, env))]
 
 
 def planned_runs(experiment: str, envs: list[str], rows: list[str], seeds: int | None) -> list[tuple[str, str, int]]:
@@ -112,10 +116,17 @@ def probes_file(run: Path) -> Path | None:
 
 
 def with_probes(script: str, command: str) -> str:
-    """A run's command, followed by that of its probes unless they are there."""
+    """A run's command, followed by that of its probes unless they are there.
+
+    A run that began before its method's grid was recorded keeps its preset, or it could not resume.
+    """
     words = shlex.split(command)
     runs_dir, env, variant, seed = (value_of(words, name, "") for name in ("runs_dir", "env", "variant", "seed"))
     run = Path(runs_dir, Path(script).stem, env, variant, f"seed{seed}")
+    if (run / "result.json").exists():
+        tuned = optimizer_flags(script, best_point(variant, env))
+        if any(tuned not in stage["command"] for stage in read_json(run / "result.json").get("stages", {}).values()):
+            command = command.replace(tuned, "", 1)
     if script == CONTROLS or probes_file(run):
         return command
     places = [word for name in ("device", "data_dir", "clips_dir") for word in by_field(words).get(name, [])]

@@ -58,7 +58,8 @@ def run_result(experiment: str, run: Any) -> Result | None:
         row = str(run.folder / run.script)  # a user's script, as the run saved it
     notes = other_flags(stage["command"], protocol.row_runs(experiment, row, run.env))
     notes += filter(re.compile(r"(code|masks|data set) \d+|.* backgrounds|dead|collapsed").fullmatch, run.notes)
-    if experiment == "benchmark" and not protocol.best_point(protocol.recipe(row)[1], run.env):
+    has_preset = "lam_lr" not in by_field(shlex.split(stage["command"]))
+    if experiment == "benchmark" and (has_preset or not protocol.best_point(protocol.recipe(row)[1], run.env)):
         notes.append("no grid")
     decay = args.get("lam_weight_decay")
     return {

@@ -123,6 +123,20 @@ def test_only_runs_of_the_protocol_share_a_row(plan, tmp_path):
     assert (tmp_path / "figure.png").exists()
 
 
+def test_a_run_from_before_its_grid_resumes_with_its_preset_and_keeps_its_own_row(plan):
+    _, untuned = plan("benchmark", ["reach"], ["LAPO"])
+    finish(untuned, 0.7)
+    record = read_json(protocol.RECORD)
+    write_json(protocol.RECORD, record | {"grid": [run | {"row": "LAPO"} for run in record["grid"]]})
+    finish(plan("benchmark", ["reach"], ["LAPO"], seeds=2)[2], 0.5)
+
+    _, first, second = plan("benchmark", ["reach"], ["LAPO"], seeds=2)
+    assert first == untuned.partition(" && ")[0]
+    assert (parsed(second).lam_lr, parsed(second).weight_decay) == protocol.GRID[1]
+    rows = {run["row"]: run["nmse"] for run in protocol_results.read("benchmark", Path("runs/benchmark"))}
+    assert rows == {"LAPO, no grid": 0.7, "LAPO": 0.5}
+
+
 def test_mistakes_show_before_any_work(plan):
     with pytest.raises(UserError, match="add --laptop"):
         reproduce.main(reproduce.Args("benchmark"), [])
