@@ -1,6 +1,10 @@
 """Compares the labels that SAM gives to make_masks.py --distill with the simulator's masks. It trains no student.
 
 python -m benchmarks.sam_labels --env walker-run
+
+The recorded cheetah at --quality full has this dataset:
+python make_dataset.py --env cheetah-run --renders distractor --expert student --episode-length 60 \\
+    --train-transitions 600 --test-transitions 60 --data-dir data/full
 """
 
 from __future__ import annotations

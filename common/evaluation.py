@@ -302,7 +302,7 @@ def rollout(
     torch.cuda.empty_cache()  # each environment's OpenGL context needs GPU memory that training has left cached
     # Else each process imports the method script, and torch with it.
     with mock.patch("__main__.__file__", None, create=True), mock.patch("__main__.__spec__", None, create=True):
-        vector = gymnasium.vector.AsyncVectorEnv([make] * num_envs, context="spawn")
+        vector = gymnasium.vector.AsyncVectorEnv([make] * num_envs, context="spawn")  # CUDA does not survive a fork
     with contextlib.closing(vector) as envs:
         for first in tqdm(range(0, count, num_envs), "rollouts", unit="batch", disable=None):
             seeds = [episode_seed(first + i, getattr(args, "eval_seed", 0)) for i in range(num_envs)]

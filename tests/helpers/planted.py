@@ -1,4 +1,7 @@
-"""A planted data set: a square that stands where the last action sent it, over a background that moves by itself."""
+"""A planted data set: a square that stands where the last action sent it, over a background that moves by itself.
+
+Actions are target positions: with displacements, z could encode the next position and defeat the probe.
+"""
 
 from pathlib import Path
 
