@@ -30,7 +30,7 @@ def main(args: Args) -> None:
     merged = {}
     for run in record[experiment] + protocol_results.read(experiment, args.runs_dir or Path("runs", experiment)):
         point = (run["lr"], run["weight_decay"]) if experiment == "grid" else ()
-        command = re.sub(r" --\w+-(dir|checkpoint) \S+", "", run["command"])
+        command = re.sub(r" --[\w-]+-(dir|checkpoint) \S+", "", run["command"])
         merged[run["env"], run["row"], run["seed"], point] = run | {"command": command}
     results = [merged[key] for key in sorted(merged)]
     write_json(protocol.RECORD, record | {experiment: results})

@@ -137,6 +137,13 @@ def test_a_run_from_before_its_grid_resumes_with_its_preset_and_keeps_its_own_ro
     assert rows == {"LAPO, no grid": 0.7, "LAPO": 0.5}
 
 
+def test_the_record_names_no_folder(plan, tmp_path):
+    finish(plan("benchmark", ["pick-place"], ["LAPO-Slots"], further="--shared-cache-dir features")[1], 0.3)
+    recording.main(recording.Args("benchmark", figure=tmp_path / "figure.png"))
+    (run,) = read_json(protocol.RECORD)["benchmark"]
+    assert "-dir" not in run["command"]
+
+
 def test_mistakes_show_before_any_work(plan):
     with pytest.raises(UserError, match="add --laptop"):
         reproduce.main(reproduce.Args("benchmark"), [])
