@@ -11,7 +11,7 @@ from __future__ import annotations
 import copy
 import math
 import sys
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 import numpy as np
@@ -40,6 +40,8 @@ class Args(arguments.Args):
     """IDM: updates; None: from --idm-epochs"""
     idm_lr: float = 6e-4
     """IDM: peak learning rate"""
+    idm_weight_decay: float | None = field(default=None, kw_only=True)
+    """IDM: weight decay; None: --weight-decay"""
     idm_clip: float = math.inf
     """IDM: largest norm of the gradient"""
     probe_size: int = 10_000

@@ -34,7 +34,7 @@ def test_networks_and_training_loop_are_the_methods():
 def test_defaults_are_the_methods(env, quick, laptop):
     method = masklam.defaults(env, quick, laptop)
     expected = {name.replace("lam_", "idm_"): value for name, value in vars(method).items()}
-    expected |= {"swap_backgrounds": False}
+    expected |= {"swap_backgrounds": False, "idm_weight_decay": None}
     if laptop:  # the policy and the number of samples are the same; the IDM keeps stacked frames
         own = {"idm_scale": 2, "idm_lr": 2e-3, "latent_dim": 128, "batch_size": 64}
         own["idm_updates"] = method.lam_updates * method.batch_size / own["batch_size"]
@@ -62,6 +62,20 @@ def test_only_the_labelled_actions_count(script, additions, tmp_path, capsys):
     assert all(first[name].equal(second[name]) for name in first)
     run(script, tmp_path, *flags, "--variant", "a", "--num-labels", "10")
     assert capsys.readouterr().out.endswith("is finished\n")
+
+
+def test_the_idms_weight_decay_leaves_the_policy_alone(tmp_path, monkeypatch):
+    decays, adamw = [], torch.optim.AdamW
+
+    def spy(*arguments, **options):
+        decays.append(options["weight_decay"])
+        return adamw(*arguments, **options)
+
+    monkeypatch.setattr(torch.optim, "AdamW", spy)
+    planted.write(tmp_path / "data", train=3, test=1, size=16, shards=1)
+    flags = "--env planted --num-labels 10 --policy-updates 1 --idm-updates 1 --weight-decay 0.1 --idm-weight-decay 2"
+    run("baselines.idm", tmp_path, *flags.split(), "--variant", "x")
+    assert decays == [2, 0.1]
 
 
 @pytest.mark.slow
