@@ -56,7 +56,8 @@ def label_budgets(runs: pd.DataFrame) -> str:
         nmse = "" if pd.isna(policy.get("action_nmse")) else f"; {policy.action_nmse:.3f}"
         return f"{score:.2f} ({low:.2f} to {high:.2f}){nmse}"
 
-    policies = unfold(with_labels(without_shared(runs)[0]).query("render == 'distractors' and seed == 1"), "policies")
+    runs = with_labels(without_shared(runs)[0], varied="labels")
+    policies = unfold(runs.query("render == 'distractors' and seed == 1"), "policies")
     if policies.empty:
         return ""
     policies = policies.assign(cell=policies.apply(cell, axis="columns"), task=policies.env)

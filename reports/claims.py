@@ -12,7 +12,7 @@ from scipy import stats
 
 from common.intervals import mean_interval
 from common.tasks import TASKS
-from reports.overnight import BUDGETS, CLEAN, ONE_PER_SUITE, SWEPT, UNMASKED_IDM, suite_of
+from reports.overnight import BUDGETS, CLEAN, ONE_PER_SUITE, SWEPT, TUNED, UNMASKED_IDM, suite_of
 from reports.page import escape_markdown, escape_table
 from reports.paper import DCS, DMW
 from reports.runs import DISTILLED, RECIPE, settings_of
@@ -36,7 +36,10 @@ class Estimate(NamedTuple):
 
 @dataclass(frozen=True)
 class Runs:
-    """The runs of one command. budget: the place of a label budget in BUDGETS; None: the NMSE counts, not a score."""
+    """The runs of one command, or of a name in TUNED.
+
+    budget: the place of a label budget in BUDGETS; None: the NMSE counts, not a score.
+    """
 
     command: str
     render: str = "distractors"
@@ -69,13 +72,14 @@ def ablation(flags: str = "") -> Runs:
     return Runs(f"masklam.py {UNMASKED_IDM} {flags}".strip())
 
 
-def policies(text: str, ours: int, other: int, bound: float) -> Comparison:
-    return Comparison(text, replace(GT, budget=ours), replace(LAPO, budget=other), ONE_PER_SUITE, bound)
+def policies(text: str, ours: int, other: int, bound: float, pair: tuple[Runs, Runs] = (GT, LAPO)) -> Comparison:
+    return Comparison(text, replace(pair[0], budget=ours), replace(pair[1], budget=other), ONE_PER_SUITE, bound)
 
 
 FULL, NO_LOSS_MASK, INPUT_MASK = ablation(), ablation("--no-loss-mask"), ablation("--input-mask")
 NO_CHANNEL, ONE_STEP = ablation("--no-mask-channel"), ablation("--max-offset 1")
 OCCLUDED = ablation("--occlusion 0.75"), ablation("--occlusion 0.75 --no-loss-mask")
+BOTH_TUNED = Runs("tuned MaskLAM"), Runs("tuned LAPO")
 CLAIMS = [
     Claim(
         "MaskLAM has the lowest NMSE of the label-free methods",
@@ -101,8 +105,8 @@ CLAIMS = [
         "Better latent actions give better policies, from fewer labels",
         "scores of 0.38 against LAPO's 0.08, and 0.84 against 0.64; near its peak from 2,000 labels on Meta-World",
         [
-            policies("MaskLAM - LAPO, most labels", 2, 2, bound=0),
-            policies("MaskLAM with the middle budget - LAPO with most", 1, 2, bound=-SCORE_MARGIN),
+            policies("MaskLAM - LAPO, both tuned, most labels", 2, 2, 0, BOTH_TUNED),
+            policies("with MaskLAM at the middle budget", 1, 2, -SCORE_MARGIN, BOTH_TUNED),
         ],
     ),
     Claim(
@@ -167,7 +171,7 @@ CLAIMS = [
 
 def select(runs: pd.DataFrame, wanted: Runs, env: str) -> pd.DataFrame:
     """The seeds of a command on a task."""
-    script, settings = settings_of(wanted.command)
+    script, settings = settings_of(TUNED.get((wanted.command, suite_of(env)), wanted.command))
     settings = frozenset(DISTILLED if setting == "mask-source=sam-distilled" else setting for setting in settings)
     is_wanted = (runs.script == script) & runs.flags_given.map(settings.__eq__)
     return runs[is_wanted & (runs.env == env) & (runs.render == wanted.render)]

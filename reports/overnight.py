@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 from pathlib import Path
 
@@ -26,6 +27,17 @@ REPEATED = ["cheetah-run", "door-open"]  # they have three seeds in the main tab
 BUDGETS = {"dcs": (2000, 5000, 20_000), "dmw": (250, 750, 2000)}
 # With --idm-mask the IDM sees no background, whatever the loss, so what tests the loss or the mask channel is without.
 UNMASKED_IDM = "--no-idm-mask"
+# The benchmark's recipe and each method's best setting of the grid, as far as they differ from those of --laptop.
+BENCHMARK = "--part-motion --fdm-scale 2 --lam-updates 800 --latent-dim 128 --weight-decay 0.1"
+TUNED = {
+    ("tuned MaskLAM", "dcs"): f"masklam.py {BENCHMARK} --batch-size 32 {UNMASKED_IDM}",
+    ("tuned MaskLAM", "dmw"): f"masklam.py {BENCHMARK} --lam-lr 0.01 {UNMASKED_IDM}",
+    ("tuned LAPO", "dcs"): f"lapo.py {BENCHMARK} --lam-lr 0.01 --batch-size 32",
+    ("tuned LAPO", "dmw"): f"lapo.py {BENCHMARK} --lam-lr 0.01",
+    ("tuned IDM", "dcs"): "baselines.idm --idm-lr 0.003 --idm-weight-decay 1.0",
+    ("tuned IDM", "dmw"): "baselines.idm --idm-lr 0.01 --idm-weight-decay 1.0",
+}
+TUNED_BUDGETS = {"tuned MaskLAM": (1, 2), "tuned LAPO": (2,), "tuned IDM": (0,)}  # places in BUDGETS
 
 # Estimates for one core of a 2 GHz Xeon.
 DATA_MINUTES = {"dcs": 10, "dmw": 7}
@@ -51,7 +63,6 @@ def experiments(methods: list[str], env: str) -> dict[str, tuple[list[str], list
     rows = {name: command.removesuffix(" --policy-scale 32") for name, command in (METHODS | EXTRA_METHODS).items()}
     table = [rows["MaskLAM@SAM-distilled" if name == "MaskLAM@SAM" else name] for name in METHODS]
     policies = [rows[name] for name in ("MaskLAM@GT", "LAPO", "BC", "IDM")]
-    budgets = " ".join(map(str, BUDGETS[suite_of(env)]))
     losses = [f"masklam.py {UNMASKED_IDM}", f"masklam.py --no-loss-mask {UNMASKED_IDM}"]
     occluded = [f"{run} --occlusion 0.75" for run in losses]
     ablations = [run for name, run in ABLATIONS.items() if "all masking" not in name]  # that is the main table's LAPO
@@ -62,8 +73,13 @@ def experiments(methods: list[str], env: str) -> dict[str, tuple[list[str], list
     def sweep(flag: str, *values: float) -> list[str]:
         return stage_1(["masklam.py", *(f"masklam.py {flag} {value}" for value in values)])
 
+    def with_budgets(run: str, places: tuple[int, ...] | None = None) -> str:
+        counts = [str(count) for place, count in enumerate(BUDGETS[suite_of(env)]) if not places or place in places]
+        return f"{run} --num-labels {' '.join(counts)}"
+
+    tuned = [with_budgets(TUNED[name, suite_of(env)], places) for name, places in TUNED_BUDGETS.items() if not methods]
     return {
-        "label-budget": (ONE_PER_SUITE, [f"{run} --num-labels {budgets}" for run in methods or policies]),
+        "label-budget": (ONE_PER_SUITE, [with_budgets(run) for run in methods or policies] + tuned),
         "main-table": (DCS + DMW, stage_1(methods or table)),
         "clean": (CLEAN, stage_1([f"{run} --no-distractors" for run in methods or policies[:2]])),
         "latent-dim": (SWEPT["dcs"], stage_1([f"{run} --latent-dim {size}" for run in losses for size in (64, 256)])),
@@ -74,6 +90,8 @@ def experiments(methods: list[str], env: str) -> dict[str, tuple[list[str], list
 
 
 def seeds(experiment: str, env: str) -> int:
+    if experiment == "ablations":
+        return 2
     return 3 if experiment == "main-table" and env in REPEATED else 1
 
 
@@ -101,9 +119,11 @@ def core_minutes(command: str) -> int:
         return DATA_MINUTES[suite] + CLEAN_MINUTES * ("both" in words)
     if script.startswith("make_masks"):
         return MASK_MINUTES["dcs" if "--distill" in words else suite]
-    if script == "trained.controls" or "--part-motion" in words:
+    if script == "trained.controls":
         return BENCHMARK_MINUTES
-    policies = len(BUDGETS[suite]) if "--num-labels" in words else int("--stages" not in words)
-    stage_1 = SLOWER_STAGE_1.get(script, SLOWER_STAGE_1.get(f"{script}.py", STAGE_1_MINUTES))
+    budgets = re.findall(r"--num-labels((?: \d+)+)", command)
+    policies = len(budgets[-1].split()) if budgets else int("--stages" not in words)
+    usual = BENCHMARK_MINUTES if "--part-motion" in words else STAGE_1_MINUTES
+    stage_1 = SLOWER_STAGE_1.get(script, SLOWER_STAGE_1.get(f"{script}.py", usual))
     idm = IDM_MINUTES[suite] if script == "baselines.idm" else 0
     return stage_1 + policies * (idm + POLICY_MINUTES[suite])

@@ -16,7 +16,7 @@ from common.run import dead_stages, read_metrics
 from common.run.begun import split_difference
 from common.run.own_modules import modules_of, parse
 from common.run.saved_script import code_of, flags_of, is_released
-from reports.overnight import BUDGETS, suite_of
+from reports.overnight import BUDGETS, TUNED, suite_of
 from reports.paper import ABLATIONS, METHODS, SUITES
 
 METRICS = {  # name in result.json: in tables
@@ -220,6 +220,10 @@ def with_labels(runs: pd.DataFrame, varied: str = "") -> pd.DataFrame:
     def label(run: pd.Series) -> str:
         settings = frozenset(setting for setting in run.settings if setting.partition("=")[0] != varied)
         notes = [note for note in run.notes if note.partition("=")[0] != varied]
+        for (_, suite), command in TUNED.items():
+            script, flags = settings_of(command.removeprefix("baselines."))
+            if (run.script, suite_of(run.env)) == (script, suite) and flags.issubset(notes):
+                notes = ["tuned", *(note for note in notes if note not in flags)]
         if run.script in MASK_FREE:  # their masks are named only where they tell rows apart
             masks = {setting for setting in settings if setting.startswith("mask-source=")}
             settings -= masks

@@ -1,5 +1,6 @@
 """reproduce.py --laptop: the paper's experiments at a laptop's size."""
 
+import importlib
 import shlex
 from dataclasses import replace
 from pathlib import Path
@@ -9,11 +10,12 @@ import psutil
 import pytest
 import torch
 import tyro
+from checkout import ROOT
 
 import make_dataset
 import reproduce
-from common.cli import UserError
-from reports import claims, overnight
+from common.cli import UserError, read_json
+from reports import claims, overnight, protocol
 from reports.runs import read_runs
 from reproduce import Args
 
@@ -51,6 +53,38 @@ def test_no_frame_is_tracked_and_all_methods_have_one_policy(tmp_path, capsys):
 def test_the_cost_counts_a_supervised_idm_for_each_budget(tmp_path, capsys):
     (_, bc, idm), _ = planned(capsys, "label-budget", ["push"], ["BC", "IDM"], data_dir=tmp_path)
     assert overnight.core_minutes(idm) - overnight.core_minutes(bc) == 3 * overnight.IDM_MINUTES["dmw"]
+
+
+def test_the_cost_counts_the_budgets_that_a_tuned_run_has(tmp_path, capsys):
+    commands, _ = planned(capsys, "label-budget", ["push"], data_dir=tmp_path)
+    minutes = [overnight.core_minutes(command) for command in commands if "--part-motion" in command]
+    assert minutes == [overnight.BENCHMARK_MINUTES + count * overnight.POLICY_MINUTES["dmw"] for count in (2, 1)]
+
+
+def parsed(command, env):
+    script, *words = command.removeprefix("python -m ").split()
+    module = importlib.import_module(script.removesuffix(".py"))
+    return tyro.cli(module.Args, default=module.defaults(env, False, True), args=words)
+
+
+@pytest.mark.parametrize("env", protocol.GRID_DATA)
+@pytest.mark.parametrize("row", ["MaskLAM", "LAPO"])
+def test_the_tuned_policies_have_the_benchmarks_stage_1(row, env):
+    tuned = parsed(overnight.TUNED[f"tuned {row}", overnight.suite_of(env)], env)
+    benchmark = parsed(*protocol.row_runs("benchmark", row, env), env)
+    different = {name for name, value in vars(tuned).items() if value != getattr(benchmark, name)}
+    assert different == {"mask_source", "probe_size", "stages", "variant"}
+
+
+@pytest.mark.parametrize("env", protocol.GRID_DATA)
+def test_the_tuned_idm_is_the_best_of_the_same_grid(env):
+    errors = {}
+    for run in read_json(ROOT / "benchmarks/results/idm_grid_cpu.json")["runs"]:
+        if (args := parsed(run["command"], env)).env == env:
+            errors[args.idm_lr, args.weight_decay] = run[f"idm-{args.num_labels[0]}"]["nmse"]
+    tuned = parsed(overnight.TUNED["tuned IDM", overnight.suite_of(env)], env)
+    assert errors.keys() == set(protocol.GRID)
+    assert (tuned.idm_lr, tuned.idm_weight_decay) == min(errors, key=errors.get)
 
 
 def test_it_runs_on_all_cores_unless_asked_for_something_else(monkeypatch):

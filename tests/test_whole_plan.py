@@ -45,6 +45,8 @@ def test_the_whole_plan_gives_every_claim_a_figure_on_all_its_tasks(tmp_path, mo
     )
     for suite in overnight.BUDGETS:
         monkeypatch.setitem(overnight.BUDGETS, suite, (10, 20, 30))
+    for name, command in overnight.TUNED.items():
+        monkeypatch.setitem(overnight.TUNED, name, command.replace("--lam-updates 800", "--lam-updates 3"))
     reproduce.main(reproduce.Args("all", laptop=True, dry_run=True, backgrounds="synthetic"), [])
     planned = 0
     for command in re.split(r"\n| && ", capsys.readouterr().out.strip()):

@@ -152,7 +152,9 @@ def test_each_label_budget_has_its_score_and_the_error_of_its_own_actions(tmp_pa
 
 def test_the_benchmarks_tables_are_its_record():
     runs = read_json(protocol.RECORD)["benchmark"]
-    expected = cells("\n".join(protocol_results.tables("benchmark", runs)))
+    compared, all_tasks = map(cells, protocol_results.tables("benchmark", runs))
+    assert {row.pop(3) for row in compared} == {"seeds", "3", ""}  # the manual says that once, above the table
+    expected = compared + all_tasks
     assert cells((ROOT / "docs/results.md").read_text())[: len(expected)] == expected
     means = pd.DataFrame(runs).groupby(["env", "row"]).mean(numeric_only=True)
     _, *rows = cells((ROOT / "README.md").read_text())
