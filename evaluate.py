@@ -35,8 +35,9 @@ from trained.control import dataset_meta, finished_budget, load_policy, scene_of
 from trained.loading import find_run, load_run
 from trained.outputs import output_folder
 
-ROLLOUT_FLAGS = ("episodes", "seed", "steps", "backgrounds", "num_videos", "capture_video")
+ROLLOUT_FLAGS = ("episodes", "seed", "steps", "backgrounds", "num_videos", "capture_video", "as_authors")
 BRANCH_FLAGS = ("branches", "branch_masks", "branches_dir")
+AS_AUTHORS = {"rollout_clips": "train", "camera_scale": 0.0, "color_scale": 0.0}
 
 
 @dataclass
@@ -73,6 +74,8 @@ class Args:
     """gt or gt+object: the simulator's masks on the branches; None: the run's kind"""
     branches_dir: Path | None = None
     """where branches are kept for all runs on a dataset; None: in --data-dir"""
+    as_authors: bool = False
+    """roll out as the authors' code does: in front of the train clips, without camera and color distractors"""
 
     def __post_init__(self) -> None:
         for name, least in {"episodes": 1, "steps": 1, "envs": 1, "seed": 0, "num_videos": 0, "branches": 0}.items():
@@ -117,10 +120,12 @@ def rollout_args(args: Args, run_args: dict[str, Any], test_set: Dataset) -> Sim
     if args.backgrounds not in (None, "none", test_set.meta["backgrounds"]):
         test_set.meta |= {"backgrounds": args.backgrounds, "num_videos": None}
         clips_dir = args.clips_dir if args.backgrounds == "davis" else None
+    if test_set.render == "clean":
+        refuse_flags(args, ("num_videos", "as_authors"), "the clean render has no clips; add --backgrounds")
     if args.num_videos is not None:
-        if test_set.render == "clean":
-            raise UserError("--num-videos: the clean render has no clips; add --backgrounds")
         test_set.meta["num_videos"] = args.num_videos
+    if args.as_authors:
+        test_set.meta |= AS_AUTHORS
     return SimpleNamespace(
         eval_episodes=args.episodes or run_args["eval_episodes"],
         eval_seed=run_args.get("eval_seed", 0) if args.seed is None else args.seed,
@@ -207,10 +212,10 @@ def evaluate_policy(args: Args, run_args: dict[str, Any], test_set: Dataset, dev
         if run_args.get("align") and (scene := scene_of(act)):
             test_set = Aligned(test_set, scene)
         options = SimpleNamespace()
-        settings = {"test_episodes": len(test_set.labelled_episodes)}
+        settings: dict[str, Any] = {"test_episodes": len(test_set.labelled_episodes)}
     else:
         options = rollout_args(args, run_args, test_set)
-        settings = rollout_settings(options, test_set)
+        settings = rollout_settings(options, test_set) | (AS_AUTHORS if args.as_authors else {})
         evaluation.check_rollouts(test_set, options)
 
     path = output_folder(args.run) / "evaluations" / f"{file_name(count, settings)}.json"

@@ -5,13 +5,13 @@ python -m benchmarks.protocol benchmark
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
 import tyro
 
+from benchmarks.collect import without_folders
 from common.cli import read_json, start_script, write_json
 from reports import protocol, protocol_results
 
@@ -30,8 +30,7 @@ def main(args: Args) -> None:
     merged = {}
     for run in record[experiment] + protocol_results.read(experiment, args.runs_dir or Path("runs", experiment)):
         point = (run["lr"], run["weight_decay"]) if experiment == "grid" else ()
-        command = re.sub(r" --[\w-]+-(dir|checkpoint) \S+", "", run["command"])
-        merged[run["env"], run["row"], run["seed"], point] = run | {"command": command}
+        merged[run["env"], run["row"], run["seed"], point] = without_folders(run)
     results = [merged[key] for key in sorted(merged)]
     write_json(protocol.RECORD, record | {experiment: results})
     print(*protocol_results.tables(experiment, results), sep="\n\n")

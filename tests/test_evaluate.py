@@ -13,6 +13,7 @@ from old_versions import run_main, save
 
 import evaluate
 import make_dataset
+from benchmarks import collect
 from common.cli import UserError, read_json, write_json
 from common.sim.envs import make_env
 
@@ -65,6 +66,22 @@ def test_other_backgrounds_show_in_the_video():
         assert (np.abs(frames[0] - np.array([0, 255, 0])).max(-1) < 30).any() == is_green
 
 
+def test_the_authors_rollouts_have_the_train_clips_and_no_other_distractor(monkeypatch):
+    meta = Path("data/walker-run/meta.json")
+    write_json(meta, read_json(meta) | {"camera_scale": 0.1, "color_scale": 0.1})
+    monkeypatch.setattr(evaluate, "dataset_meta", lambda run: read_json(meta))
+
+    def rollout(act, test_set, options, device, video):
+        with contextlib.closing(evaluate.evaluation.env_maker(test_set, options)()) as env:
+            return {"seen": [env.clips[0].name, env.distractors.camera_scale, env.distractors.color_scale]}
+
+    monkeypatch.setattr(evaluate.evaluation, "rollout", rollout)
+    assert main(RUN, "--as-authors")["seen"] == ["synthetic-train-00", 0, 0]
+    assert main(RUN)["seen"] == ["synthetic-test-00", 0.1, 0.1]
+    recorded = collect.describe(RUN)["rollouts"]
+    assert [(each.get("rollout_clips"), each["seen"][1]) for each in recorded] == [(None, 0.1), ("train", 0)]
+
+
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
@@ -73,6 +90,7 @@ def test_other_backgrounds_show_in_the_video():
         ("--num-labels 7", r"no policy for 7 labels, only for \[20\]"),
         ("--backgrounds nowhere", "--backgrounds nowhere is neither"),
         ("--backgrounds none --num-videos 2", "the clean render has no clips"),
+        ("--backgrounds none --as-authors", "--as-authors: the clean render has no clips"),
         ("--data-dir nowhere", "nowhere/walker-run, the dataset of .* is missing"),
         ("--data-dir other", "is not the dataset of .*camera_scale"),
     ],

@@ -91,7 +91,7 @@ def make_test_env(
     )
     return make_env(
         meta["env"],
-        split="test",
+        split=meta.get("rollout_clips", "test"),  # evaluate.py --as-authors sets it
         renders=(render,),
         masks=masks,
         quality=meta["quality"],
