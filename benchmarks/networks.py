@@ -2,7 +2,10 @@
 
     python -m benchmarks.networks --runs-dir runs/networks
 
-The record has the commands of the runs and controls. Their dataset is the cheetah's of benchmarks.policy.
+The record has the commands of the runs and controls. Their dataset is:
+
+    python make_dataset.py --env cheetah-run --laptop --backgrounds davis --num-videos 4 --camera-scale 0.1 \
+        --color-scale 0.1 --action-noise 0 --expert laom --seed 3 --episode-length 250 --test-transitions 5000
 """
 
 from __future__ import annotations

@@ -3,9 +3,10 @@
 import json
 
 import pytest
+from checkout import ROOT
 
 from benchmarks import networks
-from common.cli import UserError, write_json
+from common.cli import UserError, read_json, write_json
 
 
 def write_run(runs_dir, script, batch_size, seed=1):
@@ -41,3 +42,13 @@ def test_an_unfinished_run_and_a_second_one_are_refused(tmp_path):
     write_run(tmp_path, "masklam", 16, seed=2)
     with pytest.raises(UserError, match="has 2 runs of masklam"):
         networks.read(tmp_path)
+
+
+def test_the_manuals_figures_are_the_records():
+    record = read_json(ROOT / networks.Args.record)
+    results, reproduce = ((ROOT / f"docs/{page}.md").read_text() for page in ("results", "reproduce"))
+    for script, name in networks.METHODS.items():
+        trained, (first, *_, last) = record[script]["trained"], record[script]["curve"]
+        assert f"{last['samples']:,} samples" in results
+        assert f"| {name} | {trained['nmse']:.3f} | {trained['nmse_without_future']:.3f} |" in results
+        assert f"| {first['loss']:.4f} | {first['nmse']:.2f} | {first['background_share']:.2f} |" in reproduce
