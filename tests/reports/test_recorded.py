@@ -154,6 +154,7 @@ def test_the_benchmarks_tables_are_its_record():
     runs = read_json(protocol.RECORD)["benchmark"]
     compared, all_tasks = map(cells, protocol_results.tables("benchmark", runs))
     assert {row.pop(3) for row in compared} == {"seeds", "3", ""}  # the manual says that once, above the table
+    assert {row.pop(-2) for row in compared} == {"without future", "1.00", ""}  # and this too
     expected = compared + all_tasks
     assert cells((ROOT / "docs/results.md").read_text())[: len(expected)] == expected
     means = pd.DataFrame(runs).groupby(["env", "row"]).mean(numeric_only=True)
