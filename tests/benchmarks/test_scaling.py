@@ -62,3 +62,13 @@ def test_labels_grow_with_the_data_and_one_segmenter_serves_all_sizes(tmp_path, 
     assert distilled == ["24"]
     assert "policy-12" in runs["24"] and "policy-24" in runs["48"]
     assert [list(scaling.rollouts(runs[size])) for size in ("24", "48")] == [["held out"], ["held out", "as authors"]]
+
+
+def test_the_manuals_scores_are_the_records():
+    scores = scaling.scores(read_json(ROOT / "benchmarks/results/scaling_cpu.json"))
+    section = (ROOT / "docs/results.md").read_text().partition("### More data")[2].partition("\n## ")[0]
+    expected = []
+    for task, rows in scores[scores.transitions == scaling.FULL_SIZE].groupby("task"):
+        cells = {row.rollouts: f"{row.score:.2f} ({row.low:.2f} to {row.high:.2f})" for row in rows.itertuples()}
+        expected.append(f"| {task} | {cells['held out']} | {cells['as authors']} | {scaling.paper_score(task):.2f} |")
+    assert [line for line in section.splitlines() if line.startswith("| ")][1:] == expected
