@@ -82,7 +82,8 @@ def test_every_page_figure_and_record_is_referenced():
     assert not [file.name for file in files if file.name not in text]
 
 
-def test_the_readme_compares_runs_that_its_earlier_commands_wrote():
+def test_the_readme_compares_runs_that_its_earlier_commands_wrote(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)  # away from the data and runs of a checkout that is in use
     written, compared = set(), []
     for line in re.findall(r"^python (\w+\.py .*)", (ROOT / "README.md").read_text(), re.MULTILINE):
         script, *words = shlex.split(line, comments=True)
