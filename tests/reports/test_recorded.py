@@ -165,10 +165,9 @@ def test_the_benchmarks_tables_are_its_record():
         assert quoted == [f"{row.nmse:.2f} ({row.counterfactual_k4:.2f})" for row in errors.itertuples()]
 
 
-def test_the_record_has_each_run_of_the_plan_once_and_the_manual_has_their_time(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)  # away from the data and runs of a checkout that is in use
+def test_the_record_has_each_run_of_the_plan_once_and_the_manual_has_their_time(tmp_path):
     planned = []
-    for runs in reproduce.run_commands(reproduce.Args("all", laptop=True), []).values():
+    for runs in reproduce.run_commands(reproduce.Args("all", laptop=True, data_dir=tmp_path), []).values():
         for command in runs.values():
             words = command.removeprefix("python ").removeprefix("-m baselines.").removesuffix(" --stages lam")
             planned.append(settings_of(words))
