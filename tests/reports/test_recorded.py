@@ -165,9 +165,11 @@ def test_the_benchmarks_tables_are_its_record():
         assert quoted == [f"{row.nmse:.2f} ({row.counterfactual_k4:.2f})" for row in errors.itertuples()]
 
 
-def test_the_record_has_each_run_of_the_plan_once_and_the_manual_has_their_time(tmp_path):
+def test_the_record_has_each_run_of_the_plan_once_and_the_manual_has_their_time(tmp_path, monkeypatch):
+    sam_masks = reproduce.sam_masks  # must not see the masks of a checkout that is in use
+    monkeypatch.setattr(reproduce, "sam_masks", lambda folder, distilled: sam_masks(tmp_path, distilled))
     planned = []
-    for runs in reproduce.run_commands(reproduce.Args("all", laptop=True, data_dir=tmp_path), []).values():
+    for runs in reproduce.run_commands(reproduce.Args("all", laptop=True), []).values():
         for command in runs.values():
             words = command.removeprefix("python ").removeprefix("-m baselines.").removesuffix(" --stages lam")
             planned.append(settings_of(words))
