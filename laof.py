@@ -170,7 +170,8 @@ QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = {"warp": True, "frame_codes": True, "lam_size": 64, "idm_scale": 1, "world_model_width": 8}
 LAPTOP_LAM |= {"raft": "small", "raft_iterations": 2, "flow_transitions": 4000, "flow_scale": 0.001}
 LAPTOP_LAM |= {"flow_weight": 100.0, "batch_size": 48, "lam_updates": 1300, "lam_lr": 6e-3, "lam_weight_decay": 0.5}
-LAPTOP_SUITES = {"dcs": {"latent_dim": 1024, "probe_size": 2400}, "dmw": {"latent_dim": 512, "probe_size": 1000}}
+LAPTOP_SUITES: dict[str, Any] = {"dcs": {}, "dmw": {}}
+GPU_GIB = {"dcs": 7, "dmw": 7}  # estimated memory of the defaults; a smaller GPU runs --laptop
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
@@ -189,7 +190,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     dmw = is_meta_world(env)
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
-        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals())
+        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals(), flags.REVISION)
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 
@@ -470,7 +471,7 @@ def train(
     """
     word = stage.partition("-")[0]
     updates, lr, clip = (getattr(args, f"{word}_{name}") for name in ("updates", "lr", "clip"))
-    updates = updates or round(getattr(args, f"{word}_epochs") * run.transitions / args.batch_size)
+    updates = updates or run.updates_in_epochs(word, getattr(args, f"{word}_epochs"), args.batch_size)
     device = next(model.parameters()).device
     decay = getattr(args, f"{word}_weight_decay", None)  # some methods have one of their own for a stage
     decay = args.weight_decay if decay is None else decay
@@ -602,6 +603,6 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    default = defaults(*env_and_presets(sys.argv[1:], Args.env))
+    default = defaults(*env_and_presets(sys.argv[1:], Args.env, GPU_GIB))
     help_in_groups(default, __doc__)
     main(tyro.cli(Args, default=default, description=__doc__))

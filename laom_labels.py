@@ -158,10 +158,11 @@ QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = {"frame_codes": True, "lam_size": 64, "idm_scale": 2, "head_dim": 256, "max_offset": 1, "augment": False}
 LAPTOP_LAM |= {"lam_labels": 20_000, "label_weight": 50.0, "target_rate": 0.02}
 LAPTOP_LAM |= {"batch_size": 32, "lam_lr": 6e-3, "lam_warmup": 0.05, "lam_weight_decay": 0.3}
-LAPTOP_SUITES = {  # MaskLAM's z and samples, half of which are labelled here; no more labels than the decoder gets
-    "dcs": {"latent_dim": 1024, "probe_size": 2400, "lam_updates": 1800},
-    "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_updates": 1000, "lam_labels": 2000, "lam_weight_decay": 1.0},
+LAPTOP_SUITES = {  # no more labels than the decoder gets
+    "dcs": {"lam_updates": 1800, "lam_labels": 4000},
+    "dmw": {"lam_updates": 1000, "lam_labels": 2000, "lam_weight_decay": 1.0},
 }
+GPU_GIB = {"dcs": 12, "dmw": 17}  # estimated memory of the defaults; a smaller GPU runs --laptop
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
@@ -178,7 +179,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     dmw = is_meta_world(env)
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
-        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals())
+        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals(), flags.REVISION)
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 
@@ -482,7 +483,7 @@ def train(
     """
     word = stage.partition("-")[0]
     updates, lr, clip = (getattr(args, f"{word}_{name}") for name in ("updates", "lr", "clip"))
-    updates = updates or round(getattr(args, f"{word}_epochs") * run.transitions / args.batch_size)
+    updates = updates or run.updates_in_epochs(word, getattr(args, f"{word}_epochs"), args.batch_size)
     device = next(model.parameters()).device
     decay = getattr(args, f"{word}_weight_decay", None)  # some methods have one of their own for a stage
     decay = args.weight_decay if decay is None else decay
@@ -606,6 +607,6 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    default = defaults(*env_and_presets(sys.argv[1:], Args.env))
+    default = defaults(*env_and_presets(sys.argv[1:], Args.env, GPU_GIB))
     help_in_groups(default, __doc__)
     main(tyro.cli(Args, default=default, description=__doc__))

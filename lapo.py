@@ -149,7 +149,8 @@ QUICK |= {"policy_updates": 300, "policy_lr": 1e-3, "decoder_updates": 2000, "nu
 QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = dict(flags.WARP_LAM)
-LAPTOP_SUITES = copy.deepcopy(flags.WARP_SUITES)
+LAPTOP_SUITES = {"dcs": {"lam_updates": 1600}, "dmw": {"lam_updates": 1200}}
+GPU_GIB = {"dcs": 9, "dmw": 9}  # estimated memory of the defaults; a smaller GPU runs --laptop
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
@@ -165,7 +166,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     dmw = is_meta_world(env)
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
-        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals())
+        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals(), flags.REVISION)
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 
@@ -365,7 +366,7 @@ def train(
     """
     word = stage.partition("-")[0]
     updates, lr, clip = (getattr(args, f"{word}_{name}") for name in ("updates", "lr", "clip"))
-    updates = updates or round(getattr(args, f"{word}_epochs") * run.transitions / args.batch_size)
+    updates = updates or run.updates_in_epochs(word, getattr(args, f"{word}_epochs"), args.batch_size)
     device = next(model.parameters()).device
     decay = getattr(args, f"{word}_weight_decay", None)  # some methods have one of their own for a stage
     decay = args.weight_decay if decay is None else decay
@@ -485,6 +486,6 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    default = defaults(*env_and_presets(sys.argv[1:], Args.env))
+    default = defaults(*env_and_presets(sys.argv[1:], Args.env, GPU_GIB))
     help_in_groups(default, __doc__)
     main(tyro.cli(Args, default=default, description=__doc__))

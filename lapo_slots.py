@@ -190,16 +190,17 @@ DMW |= {"num_slots": 3}
 QUICK = {"dino_model": "vit_small_patch14_dinov2.lvd142m", "dino_image_size": 112, "slot_dim": 64}
 QUICK |= {"slots_updates": 1000, "slots_lr": 1e-3, "slots_warmup": 50, "renderer_dim": 256, "lam_labels": 5000}
 QUICK |= {"lam_dim": 256, "lam_updates": 640, "policy_scale": 1, "policy_updates": 300, "policy_lr": 1e-3}
-QUICK |= {"batch_size": 32, "decoder_updates": 2000, "num_labels": (5000,), "probe_size": 300, "eval_episodes": 4}
+QUICK |= {"batch_size": 32, "decoder_updates": 2000, "num_labels": (5000,), "probe_size": 640, "eval_episodes": 4}
 QUICK |= {"slots_batch_size": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = {name: value for name, value in QUICK.items() if name.startswith(("dino", "slot", "renderer", "lam_"))}
 LAPTOP_LAM |= {"dino_blocks": 1, "standardize_features": True, "num_slots": 4, "renderer_dim": 128}
 LAPTOP_LAM |= {"slots_updates": 1500, "slots_lr": 2e-3, "slots_clip": math.inf, "lam_lr": 1e-3, "latent_gelu": True}
-LAPTOP_SUITES = {  # MaskLAM's z; no more labels than the decoder gets; room for the features of 50,000 frames
-    "dcs": {"latent_dim": 1024, "probe_size": 2400, "cache_gb": 5.0},
-    "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_labels": 2000},
+LAPTOP_SUITES = {  # no more labels than the decoder gets; room for the features of 50,000 frames
+    "dcs": {"lam_labels": 4000, "cache_gb": 5.0},
+    "dmw": {"lam_labels": 2000},
 }
+GPU_GIB = {"dcs": 12, "dmw": 7}  # estimated memory of the defaults; a smaller GPU runs --laptop
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
@@ -218,7 +219,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     dmw = is_meta_world(env)
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
-        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals())
+        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals(), flags.REVISION)
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 
@@ -652,7 +653,7 @@ def train(
     """
     word = stage.partition("-")[0]
     updates, lr, clip = (getattr(args, f"{word}_{name}") for name in ("updates", "lr", "clip"))
-    updates = updates or round(getattr(args, f"{word}_epochs") * run.transitions / args.batch_size)
+    updates = updates or run.updates_in_epochs(word, getattr(args, f"{word}_epochs"), args.batch_size)
     device = next(model.parameters()).device
     decay = getattr(args, f"{word}_weight_decay", None)  # some methods have one of their own for a stage
     decay = args.weight_decay if decay is None else decay
@@ -813,6 +814,6 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    default = defaults(*env_and_presets(sys.argv[1:], Args.env))
+    default = defaults(*env_and_presets(sys.argv[1:], Args.env, GPU_GIB))
     help_in_groups(default, __doc__)
     main(tyro.cli(Args, default=default, description=__doc__))

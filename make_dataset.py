@@ -44,7 +44,7 @@ from common.installation import python_command
 from common.sim.distractors import DistractorConfig, davis_clips
 from common.sim.envs import make_env
 from common.sim.experts import Expert, ExpertName, RandomPlay, load_expert
-from common.sim.rendering import describe_renderer
+from common.sim.rendering import describe_renderer, is_software
 from common.system import cpu_count
 from common.tasks import get_task, is_meta_world
 
@@ -54,14 +54,16 @@ TIMED_STEPS = 5
 DATA_PRESETS = (*PRESETS, "starter")
 # Train and test transitions of --starter. The method scripts label 128,000.
 STARTER = {"dcs": (450_000, 50_000), "dmw": (150_000, 15_000)}
-# With noise the demonstrator stumbles, and shows how to recover. Correlated noise moves the joints farther.
-LAPTOP_NOISE: dict[str, Any] = {"action_noise": 0.2, "noise_correlation": 0.0}
+SOFTWARE_QUALITY = {"dcs": "smooth", "dmw": "draft"}  # of --starter, if no GPU renders
+# With noise the cheetah stumbles, and shows how to recover; correlated noise moves its joints farther. The walker
+# starts on the floor anyway, and noise lowers its clone's return.
+LAPTOP_NOISE: dict[str, Any] = {"action_noise": 0.0, "noise_correlation": 0.0}
 CHEETAH_NOISE: dict[str, Any] = {"action_noise": 0.15, "noise_correlation": 0.8}
-CONTROL_SUITE_TRANSITIONS = 120_000
+CONTROL_SUITE_TRANSITIONS = 90_000
 LAPTOP_TRANSITIONS, CHEETAH_TRANSITIONS = 200_000, 400_000  # of earlier releases, whose datasets resume with them
 # Meta-World renders three times as slowly, and its objects need the paper's 128 pixels.
-LAPTOP_DMW: dict[str, Any] = {"train_transitions": 30_000, "test_transitions": 6400, "shard_transitions": 2000}
-LAPTOP_DMW |= {"episode_length": 200, "quality": "draft", "image_size": 128, "action_noise": 0.0}
+LAPTOP_DMW: dict[str, Any] = {"train_transitions": 24_000, "test_transitions": 4000, "shard_transitions": 2000}
+LAPTOP_DMW |= {"episode_length": 200, "quality": "draft", "image_size": 128, "camera_scale": 0.0, "color_scale": 0.0}
 
 
 @dataclass(frozen=True)
@@ -109,7 +111,7 @@ class Args:
     seed: int = 0
     """another seed gives other episodes; the clips of each split stay the same"""
     laptop: bool = False
-    """the data of the method scripts' --laptop, with synthetic backgrounds; action noise on the Control Suite"""
+    """the data of the method scripts' --laptop: the paper's distractors with synthetic backgrounds, in short episodes"""
     noise_correlation: float = 0.0
     """correlation of --action-noise between consecutive steps, from 0 to below 1"""
     check: bool = field(default=False, kw_only=True)
@@ -137,13 +139,15 @@ def laptop_defaults(env: str) -> Args:
     return replace(
         defaults(env, quick=True),
         train_transitions=CONTROL_SUITE_TRANSITIONS,
-        test_transitions=10_000,
+        test_transitions=5000,
         shard_transitions=5000,
-        episode_length=get_task(env).max_steps,
+        episode_length=250,  # short episodes show more starts
         renders=("distractor",),
         quality="smooth",  # edges tell the joint angles to less than a pixel
         backgrounds="synthetic",
-        num_videos=64,
+        num_videos=32,
+        camera_scale=Args.camera_scale,
+        color_scale=Args.color_scale,
         quick=False,
         laptop=True,
         **(CHEETAH_NOISE if env == "cheetah-run" else LAPTOP_NOISE),
@@ -184,35 +188,57 @@ def defaults(env: str, quick: bool, laptop: bool = False, starter: bool = False)
     )
 
 
-def keep_noise(args: Args) -> Args:
-    """The arguments; but a --laptop cheetah that was begun with uncorrelated noise resumes with that noise."""
-    meta = args.data_dir / args.env / "meta.json"
-    if not (args.laptop and args.env == "cheetah-run" and meta.exists()) or "noise_correlation" in read_json(meta):
-        return args
-    begun = {name: read_json(meta).get(name, 0.0) for name in CHEETAH_NOISE}
-    kept = replace(args, **{name: begun[name] for name in begun if getattr(args, name) == CHEETAH_NOISE[name]})
-    if kept != args and kept.action_noise:
-        print(f"{meta.parent} keeps its uncorrelated action noise; for the preset's, take another --data-dir")
-    return kept
+def other_defaults(args: Args) -> dict[str, tuple[Any, ...]]:
+    """The values that a preset's settings have on another machine, or had in an earlier release."""
+    if args.starter:
+        return {"quality": (SOFTWARE_QUALITY[get_task(args.env).suite],)}
+    if not args.laptop:
+        return {}
+    return {
+        "train_transitions": (30_000 if is_meta_world(args.env) else 120_000, LAPTOP_TRANSITIONS, CHEETAH_TRANSITIONS),
+        "test_transitions": (6400, 10_000),
+        "shard_transitions": (5000,),
+        "episode_length": (get_task(args.env).max_steps,),
+        "quality": ("smooth",),
+        "image_size": (64,),
+        "num_videos": (64,),
+        "camera_scale": (0.0,),
+        "color_scale": (0.0,),
+        "action_noise": (0.2,),
+        "noise_correlation": (0.0,),
+    }
 
 
-def keep_size(args: Args) -> Args:
-    """The arguments; but a --laptop dataset that was begun with an earlier release's sizes keeps them."""
+def is_default(args: Args, name: str) -> bool:
+    """Whether a setting was left to the preset."""
+    preset = defaults(args.env, args.quick, args.laptop, args.starter)
+    return getattr(args, name) == getattr(preset, name) and name not in given_fields(sys.argv)
+
+
+def keep_begun(args: Args) -> Args:
+    """The arguments; but a dataset that was begun with `other_defaults` of the same preset keeps these."""
     meta = args.data_dir / args.env / "meta.json"
-    if not (args.laptop and meta.exists()):
+    begun = {"noise_correlation": 0.0} | (read_json(meta) if meta.exists() else {})
+    if any(begun.get(name, False) != getattr(args, name) for name in DATA_PRESETS):
         return args
-    begun, preset = read_json(meta), vars(defaults(args.env, False, laptop=True))
-    was_doubled = args.env == "cheetah-run" and begun.get("train_transitions") == CHEETAH_TRANSITIONS
-    size = CHEETAH_TRANSITIONS if was_doubled else LAPTOP_TRANSITIONS
-    earlier = vars(replace(laptop_defaults(args.env), train_transitions=size))
-    unset = [
-        name for name, value in preset.items() if getattr(args, name) == value and name not in given_fields(sys.argv)
-    ]
-    kept = {name: earlier[name] for name in unset if begun.get(name) == earlier[name] != preset[name]}
+    names = [name for name, values in other_defaults(args).items() if begun.get(name) in values]
+    kept = {name: begun[name] for name in names if is_default(args, name) and begun[name] != getattr(args, name)}
     if kept:
         flags = " ".join(f"--{name.replace('_', '-')} {value}" for name, value in kept.items())
         print(f"{meta.parent} keeps its {flags}; for the preset's, take another --data-dir")
     return replace(args, **kept)
+
+
+def suit_renderer(args: Args) -> Args:
+    """The arguments of a new starter dataset, with a cheaper quality if OpenGL renders in software."""
+    with contextlib.closing(make_env(args.env, renders=("clean",), masks=False, quality="fast")) as env:
+        env.reset(seed=0)
+        if not is_software(describe_renderer()):
+            return args
+    quality = SOFTWARE_QUALITY[get_task(args.env).suite]
+    cause = "OpenGL renders in software, where shadows and reflections (--quality full) would take hours"
+    print(f"{cause}, so this takes --quality {quality}", flush=True)
+    return replace(args, quality=quality)
 
 
 def settings_of(args: Args) -> dict[str, Any]:
@@ -372,7 +398,7 @@ def main(args: Args) -> None:
     from common.pictures import contact_sheet
 
     convert_paths(args)
-    args, folder = keep_size(keep_noise(args)), args.data_dir / args.env
+    args, folder = keep_begun(args), args.data_dir / args.env
     if not (folder / "meta.json").exists() and any(folder.glob("*/*.h5")):
         raise UserError(
             f"{folder} holds files of an earlier version; take another --data-dir, or convert them: "
@@ -386,6 +412,8 @@ def main(args: Args) -> None:
         return
     if args.starter:
         begin_starter(args)
+        if is_default(args, "quality") and not (folder / "meta.json").exists():
+            args = suit_renderer(args)
     clips = {}
     for split in SPLITS:  # what is missing (clips, the expert, OpenGL) shows here, or is downloaded once
         env, expert = make_player(args, split)

@@ -186,6 +186,7 @@ def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
             flags[1] = sam_masks(args.data_dir / env, distilled=flags[1] == "sam-distilled")
         command = python(script, env, args, "--seed", str(seed), *flags, *passed_on[script])
         name = re.sub(r" --(num-labels|stages)( \w+)+", "", f"{run} --env {env} --seed {seed}")
+        name = name.replace(f" {overnight.UNMASKED_IDM}", "")  # the same run as without that flag
         if args.experiment in protocol.EXPERIMENTS:
             command = protocol.with_probes(script, command)
         if variant := value_of(flags, "variant", ""):
@@ -337,6 +338,8 @@ def print_table(args: Args) -> None:
         raise UserError(f"{args.runs_dir} has no finished runs of these tasks {scale} --quick; add --jobs to run them")
     ours = recorded.beside(runs) if args.laptop and args.methods else runs[:0]
     print(f"\n{summary(runs, ours)}")
+    if len(ours) and ours.former_preset.any() and not runs.former_preset.all():
+        print("\nThe recorded rows have the preset of 0.29.1: a wider z, and for MaskLAM a masked input.")
     for line in recorded.other_frames(args.data_dir, sorted(set(ours.env))):
         print(f"\n{line}")
 

@@ -91,6 +91,7 @@ QUICK = {
     "checkpoint_minutes": 1,
 }
 QUICK_DMW = {"policy_updates": 200, "eval_steps": 250}
+GPU_GIB = {"dcs": 9.0, "dmw": 10.0}  # MaskLAM's, so that the baselines run --laptop on the same GPUs
 
 
 def task_defaults(env: str, quick: bool, laptop: bool = False) -> dict[str, Any]:
@@ -103,5 +104,6 @@ def task_defaults(env: str, quick: bool, laptop: bool = False) -> dict[str, Any]
     if quick and is_meta_world(env):
         changes |= QUICK_DMW
     if laptop:
-        changes |= {name: value for name, value in flags.preset(env, {}, {}, globals()).items() if hasattr(Args, name)}
+        preset = flags.preset(env, {}, {}, globals(), flags.REVISION)
+        changes |= {name: value for name, value in preset.items() if hasattr(Args, name)}
     return changes

@@ -50,4 +50,5 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    main(tyro.cli(Args, default=defaults(*env_and_presets(sys.argv[1:], Args.env)), description=__doc__))
+    default = defaults(*env_and_presets(sys.argv[1:], Args.env, arguments.GPU_GIB))
+    main(tyro.cli(Args, default=default, description=__doc__))

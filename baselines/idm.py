@@ -62,7 +62,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
         changes |= {"idm_scale": 1, "idm_updates": 240 if dmw else 640, "idm_lr": 1e-3, "probe_size": 1000}
     if laptop:
         changes |= {"idm_scale": 2, "idm_updates": 6000, "idm_lr": 2e-3, "probe_size": 640, "input_mask": True}
-    if laptop and env in TASKS:  # for each label budget, the samples and pixels of MaskLAM's stage 1
+    if laptop and env in TASKS:  # for each label budget, the pixels of MaskLAM's stage 1, and more samples
         changes |= {"idm_updates": 1000 if dmw else 1800, "idm_size": 64}
     return Args(**changes)
 
@@ -150,4 +150,5 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    main(tyro.cli(Args, default=defaults(*env_and_presets(sys.argv[1:], Args.env)), description=__doc__))
+    default = defaults(*env_and_presets(sys.argv[1:], Args.env, arguments.GPU_GIB))
+    main(tyro.cli(Args, default=default, description=__doc__))

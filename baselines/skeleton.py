@@ -82,7 +82,7 @@ def train(
     """
     word = stage.partition("-")[0]
     updates, lr, clip = (getattr(args, f"{word}_{name}") for name in ("updates", "lr", "clip"))
-    updates = updates or round(getattr(args, f"{word}_epochs") * run.transitions / args.batch_size)
+    updates = updates or run.updates_in_epochs(word, getattr(args, f"{word}_epochs"), args.batch_size)
     device = next(model.parameters()).device
     decay = getattr(args, f"{word}_weight_decay", None)  # some methods have one of their own for a stage
     decay = args.weight_decay if decay is None else decay

@@ -1,4 +1,4 @@
-"""baselines.masked_idm with the IDM and inputs of `masklam.py --laptop`: it learns from labels instead of video.
+"""baselines.masked_idm with the IDM and inputs of 0.29.1's `masklam.py --laptop`: it learns from labels, not video.
 
     python -m benchmarks.laptop_idm --env push --mask-source sam --num-episodes 10 --name idm
 
@@ -14,6 +14,7 @@ from torch import Tensor, nn
 import masklam
 from baselines import masked_idm
 from baselines.masked_idm import Args
+from benchmarks.records import with_former_preset
 from common.cli import start_script
 from common.data import Dataset
 
@@ -26,7 +27,8 @@ class LaptopIDM(nn.Module):
 
     def __init__(self, dataset: Dataset, keypoint_flow: bool = False) -> None:
         super().__init__()
-        self.args = masklam.defaults(dataset.env, quick=False, laptop=True)
+        _, *flags = with_former_preset("masklam.py --laptop", dataset.env).split()
+        self.args = tyro.cli(masklam.Args, args=flags, default=masklam.defaults(dataset.env, quick=False, laptop=True))
         self.args.keypoint_flow = keypoint_flow
         self.model = masklam.LatentActionModel(self.args, dataset.image_size, dataset.meta["action_dim"])
         self.decoder = masklam.ActionDecoder(self.args.latent_dim, dataset.meta["action_dim"])

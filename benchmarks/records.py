@@ -1,4 +1,4 @@
-"""What a benchmark record says about its own origin."""
+"""What a benchmark record says about its own origin, and the flags that repeat its runs."""
 
 from __future__ import annotations
 
@@ -12,6 +12,26 @@ import torch
 
 from common.device import machine
 from common.installation import code_version
+from common.tasks import TASKS
+
+# What --laptop had in 0.29.1, by suite: in stages 1 and 2 of lapo.py and masklam.py, and in all policies.
+FORMER_LAM = {
+    "dcs": "--latent-dim 1024 --probe-size 2400 --lam-updates 1800 --batch-size 64 --decoder-updates 8000",
+    "dmw": "--latent-dim 512 --probe-size 1000 --lam-updates 2000 --decoder-updates 8000",
+}
+FORMER_POLICY = {"dcs": "--num-labels 20000 --eval-envs 10"}
+
+
+def with_former_preset(command: str, env: str) -> str:
+    """A command of LAPO, MaskLAM or BC with the --laptop of 0.29.1, which made the records. Its own flags overrule."""
+    if "--laptop" not in command.split():
+        return command
+    script, _, own_flags = command.partition(" --")
+    suite = TASKS[env].suite if env in TASKS else ""
+    flags = FORMER_POLICY.get(suite, "").split()
+    flags += FORMER_LAM.get(suite, "").split() if script in ("lapo.py", "masklam.py") else []
+    flags += ["--idm-mask"] if script == "masklam.py" else []
+    return " ".join([script, *flags, f"--{own_flags}"])
 
 
 def origin(*packages: str) -> dict[str, Any]:

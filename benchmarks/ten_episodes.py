@@ -20,6 +20,7 @@ import pandas as pd
 import tyro
 
 from benchmarks.few_labels import cell, count_labels, run_logged
+from benchmarks.records import with_former_preset
 from common import pictures
 from common.cli import UserError, read_json, start_script, write_json
 from common.data import Dataset
@@ -35,7 +36,7 @@ DATA = (
     "--train-transitions 16000 --test-transitions 1000 --shard-transitions 2000"
 )
 # The same train split with a larger test split, from benchmarks.nmse. It serves where --data-dir holds it.
-NMSE_DATA = "make_dataset.py --laptop --seed 2 --num-videos 0 --train-transitions 16000"
+NMSE_DATA = "make_dataset.py --laptop --seed 2 --num-videos 0 --train-transitions 16000 --test-transitions 6400"
 PLAY_TASK = "reach"
 PLAY = "--expert play --train-transitions 4800"  # a minute, at 80 steps a second
 SEGMENTER = ROOT / "pretrained" / "metaworld-segmenter.pt"
@@ -113,7 +114,7 @@ def execute(args: Args, task: str, name: str, command: str, *flags: object) -> N
 def train(args: Args, task: str, variant: str, seed: int, command: str) -> Path:
     """Runs a training script to its end, and returns the run's folder."""
     flags = ["--runs-dir", args.runs_dir, "--variant", variant, "--seed", seed]
-    execute(args, task, f"{variant}_seed{seed}", command, *flags)
+    execute(args, task, f"{variant}_seed{seed}", with_former_preset(command, task), *flags)
     (folder,) = args.runs_dir.glob(f"*/{task}/{variant}/seed{seed}")
     return folder
 

@@ -9,12 +9,14 @@ import errno
 import json
 import multiprocessing
 import os
+import re
 import secrets
 import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
+from types import TracebackType
 from typing import Any
 
 import h5py
@@ -28,6 +30,7 @@ ABANDONED = 3600  # seconds after which a temporary file is one that a killed pr
 LONGEST_SETTING = 300  # characters of a value that a refusal shows
 NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.ENOTSUP, 524)  # how flock fails; 524 is the kernel's own ENOTSUPP
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+GPU_IS_FULL = r"(CUDA|HIP)( error:)? out of memory|CU(BLAS|DNN)_STATUS_\w*ALLOC"  # in torch's messages
 # Released copies of these scripts leave `start_script` to the import of this module, at its end.
 TOOLS = ("export_latents", "import_data", "label_actions", "make_figures", "make_masks", "reproduce")
 
@@ -148,6 +151,17 @@ def in_processes(work: Callable[..., Any], jobs: list[tuple[Any, ...]], workers:
             pass
 
 
+def report_error(kind: type[BaseException], error: BaseException, traceback: TracebackType | None) -> None:
+    """Prints an uncaught error as Python does, but a full GPU as one line with the remedy."""
+    if not (isinstance(error, RuntimeError) and re.search(GPU_IS_FULL, str(error))):
+        return sys.__excepthook__(kind, error, traceback)
+    flags = getattr(sys.modules["__main__"], "Args", None)
+    remedies = {"batch_size": "halve --batch-size", "laptop": "run --laptop", "device": "take another --device"}
+    offered = [remedy for name, remedy in remedies.items() if hasattr(flags, name)]
+    advice = ", or ".join([*offered, "stop the other jobs that nvidia-smi lists"])
+    print(f"{Path(sys.argv[0]).name}: the GPU ran out of memory; {advice} (docs/install.md)", file=sys.stderr)
+
+
 def start_script() -> None:
     """Sets the process up as a command: switches take values, Ctrl-C ends it at once, and figures need no display."""
     import matplotlib  # only here: workers that draw nothing import this module
@@ -157,6 +171,8 @@ def start_script() -> None:
     if not is_interactive:  # else the process outlives the script
         end_on_interrupt()
         matplotlib.use("Agg")
+        if sys.excepthook is sys.__excepthook__:
+            sys.excepthook = report_error
 
 
 def has_switch(argv: list[str], name: str) -> bool:
@@ -187,17 +203,20 @@ def env_and_quick(argv: list[str], env: str) -> tuple[str, bool]:
     return value_of(argv, "env", env), has_switch(argv, "quick")
 
 
-def env_and_presets(argv: list[str], env: str) -> tuple[str, bool, bool]:
-    """As `env_and_quick`, and whether the command runs --laptop, given or not. UserError if it has both presets."""
-    from common.missing_data import falls_back  # only here: it imports this module, and torch
+def env_and_presets(argv: list[str], env: str, gpu_gib: dict[str, float] | None = None) -> tuple[str, bool, bool]:
+    """As `env_and_quick`, and whether the command runs --laptop, given or not. UserError if it has both presets.
+
+    gpu_gib: the GPU memory that the script needs without a preset, by suite.
+    """
+    from common.missing_data import fallback_reason  # only here: it imports this module, and torch
 
     is_own = argv == sys.argv[1:] and not {"-h", "--help"} & {*argv}
     env, quick = env_and_quick(argv, env)
     laptop = has_switch(argv, "laptop")
     if quick and laptop:
         raise UserError("--quick and --laptop are two presets; give one of them")
-    if is_own and not quick and falls_back(env):
-        print("Without a GPU the paper's networks (--no-laptop) would take days, so this runs --laptop", flush=True)
+    if is_own and not quick and (reason := fallback_reason(env, gpu_gib)):
+        print(f"{reason}, so this runs --laptop", flush=True)
         laptop = True
     return env, quick, laptop
 

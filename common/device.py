@@ -80,6 +80,11 @@ def uses_bfloat16(device: torch.device) -> bool:
     return device.type == "cuda" and torch.cuda.is_bf16_supported(including_emulation=False)
 
 
+def memory_gib(device: torch.device) -> float:
+    """A GPU's whole memory. What is free would make a command's defaults depend on other jobs."""
+    return torch.cuda.get_device_properties(device).total_memory / 2**30
+
+
 def is_mixed(device: torch.device, cpu_bfloat16: bool) -> bool:
     """Whether `autocast` computes in bfloat16. A processor that has to emulate it would be several times slower."""
     if cpu_bfloat16 and device.type == "cpu":

@@ -12,12 +12,12 @@ from common import advice
 from common.arguments import PRESETS, convert_paths, given_fields, value_of
 from common.cli import UserError, read_json
 from common.data import Dataset
-from common.device import choose_device
+from common.device import choose_device, machine, memory_gib, uses_bfloat16
 from common.installation import ROOT, is_the_program, require_extra
 from common.locks import lock
 from common.tasks import TASKS
 
-FALLBACK = "laptop-by-default"  # marks a dataset that `falls_back` began; not in meta.json, which runs compare
+FALLBACK = "laptop-by-default"  # marks a dataset that a fallback began; not in meta.json, which runs compare
 
 
 def preset_of(folder: Path) -> str | None:
@@ -64,18 +64,40 @@ def turn(folder: Path) -> BinaryIO:
         return lock(path, wait=True)
 
 
-def falls_back(env: str) -> bool:
-    """Whether this process, a script without a preset and a GPU, runs --laptop: never on data that a user chose."""
+def may_fall_back(env: str) -> bool:
+    """Whether this process is a method script that may take --laptop unasked: never on data that a user chose."""
     script = vars(sys.modules["__main__"])
     if env not in TASKS or not {"Args", "Run"} <= script.keys() or "laptop" in given_fields(sys.argv):
         return False
     folder = Path(value_of(sys.argv[1:], "data_dir", getattr(script["Args"], "data_dir", "data")), env)
     if (folder / "meta.json").exists() or advice.has_old_data(folder):
-        is_free = (folder / FALLBACK).exists() and preset_of(folder) == "laptop"
-    else:
-        is_free = "make_missing_data" in script
-    device = value_of(sys.argv[1:], "device", getattr(script["Args"], "device", "auto"))
-    return is_free and choose_device(device).type == "cpu"
+        return (folder / FALLBACK).exists() and preset_of(folder) == "laptop"
+    return "make_missing_data" in script
+
+
+def fallback_reason(env: str, gpu_gib: dict[str, float] | None = None) -> str | None:
+    """Why this process, a script without a preset, runs --laptop; None if it does not.
+
+    gpu_gib: the memory that its defaults need, by suite. A script that gives none falls back only without a GPU.
+    """
+    if not may_fall_back(env):
+        return None
+    device = choose_device(value_of(sys.argv[1:], "device", getattr(sys.modules["__main__"].Args, "device", "auto")))
+    networks = "the paper's networks (--no-laptop)"
+    if device.type == "cpu":
+        return f"Without a GPU {networks} would take days"
+    if device.type != "cuda" or not gpu_gib or "batch_size" in given_fields(sys.argv):  # the user has sized this run
+        return None
+    if not uses_bfloat16(device):
+        return f"The {machine(device)} has no bfloat16, without which {networks} are slow and need more memory"
+    if (memory := memory_gib(device)) < (needed := gpu_gib[TASKS[env].suite]):
+        return f"The {machine(device)} has {memory:.1f} GiB, and {networks} need about {needed:g}"
+    return None
+
+
+def falls_back(env: str) -> bool:
+    """Whether this process, a script without a preset, runs --laptop for lack of a GPU."""
+    return fallback_reason(env) is not None
 
 
 def name_other_data(args: Any, script: Path, folder: Path, render: str, name: str) -> None:
@@ -93,6 +115,14 @@ def name_other_data(args: Any, script: Path, folder: Path, render: str, name: st
     print(f"warning: {whose}. {remedy}", flush=True)
 
 
+def name_easier_data(folder: Path) -> None:
+    """Says if a Control Suite dataset has only backgrounds as distractors, as those of --laptop had up to 0.29.1."""
+    meta = read_json(folder / "meta.json")
+    if TASKS[folder.name].suite == "dcs" and not (meta["camera_scale"] or meta["color_scale"]):
+        remedy = "A new --data-dir and --runs-dir get all three distractors"
+        print(f"{folder} has a fixed camera and colors, an easier task than the paper's. {remedy}", flush=True)
+
+
 def make_missing_data(args: Any, script: str) -> None:
     """Makes or finishes the dataset and the sam masks that the arguments of a method script, this file, ask for."""
     convert_paths(args)
@@ -104,6 +134,8 @@ def make_missing_data(args: Any, script: str) -> None:
     if begun and (begun != preset or render not in renders):
         name = preset.replace("starter", "default") + ("" if args.distractors else "-clean")
         return name_other_data(args, Path(script), folder, render, name)
+    if begun == "laptop" and args.distractors:
+        name_easier_data(folder)
     has_sam = "sam" in args.mask_source.split("+")
     if not (lacks_files(folder) or (has_sam and lacks_distilled_masks(folder, render))):
         return
@@ -121,7 +153,7 @@ def make_missing_data(args: Any, script: str) -> None:
     if has_sam:
         require_extra("sam", "sam2")
     with turn(folder):
-        if args.laptop and falls_back(args.env):
+        if args.laptop and may_fall_back(args.env):
             folder.mkdir(exist_ok=True)
             (folder / FALLBACK).touch()
         if not begun or lacks_files(folder):  # it refuses what another run has made meanwhile with another preset

@@ -6,6 +6,7 @@ which pass it as a parameter.
 
 from __future__ import annotations
 
+import copy
 from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -14,7 +15,7 @@ import torch
 import tyro
 
 from common.cli import UserError
-from common.tasks import TASKS, is_meta_world
+from common.tasks import TASKS
 
 
 @dataclass
@@ -100,22 +101,35 @@ LAPTOP_DMW |= {"eval_episodes": 50, "eval_steps": 200, "eval_envs": 2}
 # Stage 1 of LAPO and MaskLAM.
 WARP_LAM: dict[str, Any] = {"warp": True, "frame_codes": True, "predict_later": True, "max_offset": 4, "lam_size": 64}
 WARP_LAM |= {"idm_scale": 1, "fdm_scale": 1, "batch_size": 32, "lam_lr": 3e-3}
-WARP_SUITES = {  # a linear probe reads more from a wide z, but needs more labels than most recordings have
-    "dcs": {"latent_dim": 1024, "probe_size": 2400, "lam_updates": 1800, "batch_size": 64},
-    "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_updates": 2000},
+
+# Users' copies of a script read the tables above, so their values stay. Today's scripts pass these changes to `preset`.
+REVISION: dict[str, dict[str, Any]] = {
+    "all": {"compile": False},  # compiling would take longer than these small networks train
+    "dcs": {"num_labels": (4000,), "decoder_updates": 4000, "eval_envs": 4},
+    "dmw": {"decoder_updates": 4000},
 }
+UNEDITED = copy.deepcopy({"LAPTOP": LAPTOP, "LAPTOP_DCS": LAPTOP_DCS, "LAPTOP_DMW": LAPTOP_DMW})
 
 
-def preset(env: str, lam: dict[str, Any], suites: dict[str, Any], script: dict | None = None) -> dict[str, Any]:
+def preset(
+    env: str, lam: dict[str, Any], suites: dict[str, Any], script: dict | None = None, revision: dict | None = None
+) -> dict[str, Any]:
     """What --laptop changes on a task. lam, suites: a method's own changes, everywhere and by suite.
 
     script: its globals, where LAPTOP, LAPTOP_DCS and LAPTOP_DMW may be replaced.
+    revision: changes to these three tables. A value that a method or a program has set overrules them.
     """
+    suite = TASKS[env].suite if env in TASKS else ""
+    suite_table = f"LAPTOP_{suite.upper()}"
     tables = globals() | (script or {})
     changes = tables["LAPTOP"] | lam | {"crop": False}  # outside the Control Suite it would cut off objects
-    if env in TASKS:
-        changes |= tables["LAPTOP_DMW" if is_meta_world(env) else "LAPTOP_DCS"] | suites.get(TASKS[env].suite, {})
-    return changes
+    changes |= tables.get(suite_table, {})
+    if revision:
+        unedited = UNEDITED["LAPTOP"] | UNEDITED.get(suite_table, {})
+        for name, value in (revision["all"] | revision.get(suite, {})).items():
+            if name not in lam and changes.get(name) == unedited.get(name):
+                changes[name] = value
+    return changes | suites.get(suite, {})
 
 
 def check_networks(lam_size: int | None, frame_codes: bool, batch_size: int) -> None:

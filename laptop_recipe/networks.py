@@ -107,7 +107,9 @@ class FrameCodes(nn.Sequential):
 
     def forward(self, window: Tensor) -> Tensor:
         trunk, head, mlp = self
-        frames = window.flatten(0, 1).contiguous(memory_format=torch.channels_last)
+        frames = window.flatten(0, 1)
+        if not frames.is_contiguous(memory_format=torch.channels_last):
+            frames = torch.stack(frames.unbind(1), -1).movedim(-1, 1)  # on a CPU, `contiguous` takes twice as long
         codes = head(trunk(frames)).unflatten(0, window.shape[:2])
         changes = torch.cat([codes[:, CURRENT], codes[:, LATER]], dim=1).diff(dim=1)
         return mlp(torch.cat([codes[:, 2], changes.flatten(1)], dim=1))

@@ -10,7 +10,10 @@ from typing import Any
 from torch import Tensor, nn, optim
 from tqdm import tqdm
 
+from common.advice import duration
 from common.run import Run
+
+LONG_STAGE = 1000  # updates from which a stage says how long it will take
 
 
 @dataclass
@@ -36,6 +39,7 @@ class Progress:
             self.model.load_state_dict(saved["model"])
             if self.start < self.updates:
                 self.optimizer.load_state_dict(saved["optimizer"])
+        self.intervals = 0  # that were logged since the start or resume
         self.sums: dict[str, Tensor] = {}
         self.log_time = self.save_time = time.monotonic()
         self.begin = self.log_time - saved["seconds"]
@@ -54,6 +58,10 @@ class Progress:
         speed = self.batch_size * (done - self.logged) / (now - self.log_time)
         self.steps.set_postfix(loss=means["loss"])
         self.run.log(self.stage, done, means | {"samples_per_s": speed})
+        self.intervals += 1
+        if self.intervals == 2 and self.updates - done >= LONG_STAGE:  # the first interval includes compiling
+            left = duration((self.updates - done) * self.batch_size / speed)
+            tqdm.write(f"{self.stage}: {self.updates:,} updates, about {left} left at this speed")
         if is_tenth and (metrics := self.probe()):
             self.run.log(self.stage, done, metrics)
         if done == self.updates or now - self.save_time > 60 * self.args.checkpoint_minutes:

@@ -12,7 +12,7 @@ from scipy import stats
 
 from common.intervals import mean_interval
 from common.tasks import TASKS
-from reports.overnight import BUDGETS, CLEAN, ONE_PER_SUITE, SWEPT, TUNED, UNMASKED_IDM, suite_of
+from reports.overnight import BUDGETS, CLEAN, NOW_DEFAULT, ONE_PER_SUITE, SWEPT, TUNED, UNMASKED_IDM, suite_of
 from reports.page import escape_markdown, escape_table
 from reports.paper import DCS, DMW
 from reports.runs import DISTILLED, RECIPE, settings_of
@@ -173,6 +173,8 @@ def select(runs: pd.DataFrame, wanted: Runs, env: str) -> pd.DataFrame:
     """The seeds of a command on a task."""
     script, settings = settings_of(TUNED.get((wanted.command, suite_of(env)), wanted.command))
     settings = frozenset(DISTILLED if setting == "mask-source=sam-distilled" else setting for setting in settings)
+    if "former_preset" in runs and not runs.former_preset.any():
+        settings -= NOW_DEFAULT
     is_wanted = (runs.script == script) & runs.flags_given.map(settings.__eq__)
     return runs[is_wanted & (runs.env == env) & (runs.render == wanted.render)]
 
@@ -254,13 +256,15 @@ def suite_row(runs: pd.DataFrame, claim: Claim, suite: str, envs: list[str]) -> 
 def table(runs: pd.DataFrame) -> pd.DataFrame:
     """A row for each claim and suite, from the rows of `read_runs`.
 
-    A run matches no comparison if it has a further flag that not all have, or other code or data than most.
+    A run matches no comparison if it has a further flag that not all have, or other code, data or preset than most.
     """
+    runs = runs.assign(former_preset=runs.get("former_preset", True))
+    runs = runs[runs.former_preset == (runs.former_preset[runs.nmse.notna()].mean() > 0.5)]
     shared = set.intersection(*map(set, runs.notes)) - RECIPE
     ignored = shared | {"laptop", "dead", "collapsed"}  # a method that fails is a result
     notes = [{note for note in notes if not note.startswith("labels=")} - ignored for notes in runs.notes]
     runs = runs.assign(flags_given=[settings | more for settings, more in zip(runs.settings, notes)])
-    runs = runs[["script", "flags_given", "env", "render", "nmse", "policies"]]
+    runs = runs[["script", "flags_given", "env", "render", "nmse", "policies", "former_preset"]]
     suites = {"Control Suite": DCS, "Meta-World": DMW}
     return pd.DataFrame(filter(None, (suite_row(runs, claim, *suite) for claim in CLAIMS for suite in suites.items())))
 

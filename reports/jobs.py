@@ -14,13 +14,14 @@ import psutil
 import torch
 
 from common.cli import UserError
-from common.device import choose_device, expects_gpu
+from common.device import choose_device, expects_gpu, memory_gib
 from common.run.saved_script import NOTICE, USE_SAVED_SCRIPT
 from common.system import cpu_count
 
 CONTAINER_MEMORY = Path("/sys/fs/cgroup/memory.max")
 RUN_GIGABYTES = 2.5  # of memory; a short masklam.py --laptop peaks at 2.3
 FEATURE_GIGABYTES = 5  # that LAPO-Slots holds beside them
+RUN_GPU_GIB = 1.25  # an estimate: CUDA's and OpenGL's contexts take more than a --laptop run's tensors
 
 
 @dataclass
@@ -43,6 +44,16 @@ def free_gigabytes() -> float:
     return min(psutil.virtual_memory().available, float(limit.replace("max", "inf"))) / 1e9
 
 
+def jobs_on_gpus(device: str) -> int:
+    """How many --laptop runs the GPUs of a --device hold. Each GPU gets equally many, so the smallest decides."""
+    count = torch.cuda.device_count()
+    # `check_gpus` explains a GPU that does not work, and why several jobs cannot pick one of many by its number.
+    if not torch.cuda.is_available() or (":" in device and count > 1):
+        return 1
+    smallest = min(memory_gib(torch.device("cuda", index)) for index in range(count))
+    return count * max(1, int(smallest / RUN_GPU_GIB))
+
+
 def job_limits(commands: list[str], device: str) -> dict[str, int]:
     """How many of these --laptop runs fit at a time, by what limits them."""
     holds_features = ["lapo_slots" in command and "--shared-cache-dir" not in command for command in commands]
@@ -52,7 +63,7 @@ def job_limits(commands: list[str], device: str) -> dict[str, int]:
     if sum(sizes) > free:
         limits["free memory"] = max(1, sum(total <= free for total in itertools.accumulate(sizes)))
     if device != "cpu" and expects_gpu():
-        limits["GPUs"] = 1 if ":" in device else len(visible_gpus())
+        limits["GPU memory"] = jobs_on_gpus(device)
     return limits
 
 

@@ -11,13 +11,14 @@ from common.installation import ROOT
 from common.tasks import is_meta_world
 from reports.paper import ABLATIONS, DCS, DMW, EXTRA_METHODS, METHODS
 
-# Folders of their own, since the datasets that a method script makes for --laptop have easier distractors.
+# Folders of their own, since the datasets that a method script makes for --laptop have synthetic backgrounds.
 DATA_DIR, RUNS_DIR = Path("data/overnight"), Path("runs/overnight")
 DATA = "--laptop --seed 2"  # the recipe was tuned on test splits of seed 7
 CONTROL_SUITE = (
-    "--num-videos 4 --camera-scale 0.1 --color-scale 0.1 --action-noise 0 --expert laom --train-transitions 50000"
+    "--num-videos 4 --camera-scale 0.1 --color-scale 0.1 --action-noise 0 --expert laom --train-transitions 50000 "
+    "--test-transitions 10000 --episode-length 1000"
 )
-META_WORLD = "--num-videos 0 --train-transitions 16000"
+META_WORLD = "--num-videos 0 --train-transitions 16000 --test-transitions 6400"
 SEGMENTER = ROOT / "pretrained" / "metaworld-segmenter.pt"
 
 ONE_PER_SUITE = ["cheetah-run", "push"]
@@ -27,7 +28,9 @@ REPEATED = ["cheetah-run", "door-open"]  # they have three seeds in the main tab
 BUDGETS = {"dcs": (2000, 5000, 20_000), "dmw": (250, 750, 2000)}
 # With --idm-mask the IDM sees no background, whatever the loss, so what tests the loss or the mask channel is without.
 UNMASKED_IDM = "--no-idm-mask"
-# The benchmark's recipe and each method's best setting of the grid, as far as they differ from those of --laptop.
+# These are defaults since 0.30.0, so only earlier runs have them in their names. The commands keep them to find those.
+NOW_DEFAULT = frozenset({"no-idm-mask", "latent-dim=128", "batch-size=32"})
+# The benchmark's recipe and each method's best setting of the grid.
 BENCHMARK = "--part-motion --fdm-scale 2 --lam-updates 800 --latent-dim 128 --weight-decay 0.1"
 TUNED = {
     ("tuned MaskLAM", "dcs"): f"masklam.py {BENCHMARK} --batch-size 32 {UNMASKED_IDM}",

@@ -34,8 +34,9 @@ ROWS = {
     "LAOF": "laof.py",
     "LAPO-Slots": "lapo_slots.py",
     "MaskLAM": f"masklam.py {PART_MOTION} --no-idm-mask",
-    "MaskLAM-masked-input": f"masklam.py {PART_MOTION}",
+    "MaskLAM-masked-input": f"masklam.py {PART_MOTION} --idm-mask",
 }
+DCS_LAM_LABELS = {"LAOM-Labels": 20_000, "LAPO-Slots": 5000}  # more than the preset has on the Control Suite
 TUNED = ["LAPO", "LAOM-Labels", "LAOF", "LAPO-Slots", "MaskLAM"]  # other rows take the choice of the one they vary
 
 
@@ -77,6 +78,8 @@ def row_runs(experiment: str, row: str, env: str) -> list[str]:
     command, tuned_as = recipe(row)
     script, *flags = command.split()
     flags += ["--probe-size", str(PROBE_SIZES[experiment])]
+    if row in DCS_LAM_LABELS and env in DCS:
+        flags += ["--lam-labels", str(DCS_LAM_LABELS[row])]
     command = " ".join([script, *([MASKS] if experiment == "benchmark" else []), *flags])
     if script == CONTROLS:
         if experiment == "grid":

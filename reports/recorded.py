@@ -17,6 +17,7 @@ RECORD = Path(__file__).with_name("recorded_runs.json")
 COLUMNS = ["script", "suite", "env", "render", "seed", "settings", "notes", "core_minutes", "policies", "idm_nmse"]
 COLUMNS += [*METRICS, "nmse untrained", "nmse_without_future", "return", "success_rate"]
 COLUMNS += ["slot_nmse", "slot_nmse untrained", "frames"]  # a run has `frames` if they are not its task's first ones
+COLUMNS += ["former_preset"]
 
 
 def fingerprint(data_dir: Path, env: str) -> str:
@@ -67,7 +68,8 @@ def write(runs: pd.DataFrame, data_dir: Path, path: Path = RECORD, allow_other_f
 def read(path: Path = RECORD) -> pd.DataFrame:
     """The recorded runs, as far as tables need the rows of `read_runs`."""
     runs = pd.DataFrame(read_json(path)["runs"]).reindex(columns=COLUMNS)
-    return runs.assign(settings=runs.settings.map(frozenset), quick=False)
+    former_preset = runs.former_preset.ne(False)  # rows without this column are older than it
+    return runs.assign(settings=runs.settings.map(frozenset), former_preset=former_preset, quick=False)
 
 
 def beside(runs: pd.DataFrame, path: Path = RECORD) -> pd.DataFrame:

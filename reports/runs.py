@@ -16,7 +16,7 @@ from common.run import dead_stages, read_metrics
 from common.run.begun import split_difference
 from common.run.own_modules import modules_of, parse
 from common.run.saved_script import code_of, flags_of, is_released
-from reports.overnight import BUDGETS, TUNED, suite_of
+from reports.overnight import BUDGETS, NOW_DEFAULT, TUNED, suite_of
 from reports.paper import ABLATIONS, METHODS, SUITES
 
 METRICS = {  # name in result.json: in tables
@@ -76,6 +76,14 @@ def action_nmse(result: dict[str, Any], labels: int) -> float | None:
     return result.get(f"decoder-{labels}", result.get(f"idm-{labels}", {})).get("nmse")
 
 
+def has_former_preset(args: dict[str, Any], difference: list[str]) -> bool:
+    """Whether a run began with the --laptop of 0.29.1 or before, whose defaults were a wide z and a masked input."""
+    defaults = defaults_of(args, difference)
+    has_them = defaults.get("latent-dim") in (512, 1024) or defaults.get("idm-mask")
+    overrules_them = {"latent-dim=128", "no-idm-mask"}.intersection(difference)
+    return bool(args.get("laptop") and (has_them or overrules_them))
+
+
 def read_run(folder: Path) -> dict[str, Any]:
     """A run as a row of a table. UserError if it has neither a latent action model nor a policy yet."""
     path = folder / "result.json"
@@ -126,6 +134,7 @@ def read_run(folder: Path) -> dict[str, Any]:
         "seed": args["seed"],
         "quick": args["quick"],
         "laptop": args.get("laptop", False),
+        "former_preset": has_former_preset(args, difference),
         "variant": args["variant"],
         **describe_code(folder / f"{result['script']}.py"),
         "dead": dead,
@@ -222,7 +231,7 @@ def with_labels(runs: pd.DataFrame, varied: str = "") -> pd.DataFrame:
         notes = [note for note in run.notes if note.partition("=")[0] != varied]
         for (_, suite), command in TUNED.items():
             script, flags = settings_of(command.removeprefix("baselines."))
-            if (run.script, suite_of(run.env)) == (script, suite) and flags.issubset(notes):
+            if (run.script, suite_of(run.env)) == (script, suite) and (flags - NOW_DEFAULT).issubset(notes):
                 notes = ["tuned", *(note for note in notes if note not in flags)]
         if run.script in MASK_FREE:  # their masks are named only where they tell rows apart
             masks = {setting for setting in settings if setting.startswith("mask-source=")}

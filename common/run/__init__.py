@@ -32,6 +32,7 @@ from common.device import describe, get_device, machine
 from common.installation import code_version
 from common.run import run_folder
 from common.run.begun import earlier_result, find_begun
+from common.run.closing import closing_lines
 from common.run.saved_script import is_the_program, require_same_code, save_code, uses_autocast
 from common.run.tracking import Tracker
 from common.system import core_minutes
@@ -40,6 +41,7 @@ from common.system import core_minutes
 FREE = {"stages", "num_labels", "data_dir", "runs_dir", "clips_dir", "variant", "device", "eval_envs", "compile"}
 FREE |= {"log_every", "checkpoint_minutes", "track", "wandb_project_name", "wandb_entity", "capture_video"}
 FREE |= {"shared_cache_dir"}
+STARTER_UPDATES = 10_000  # of a stage, at least: on the starter dataset, the paper's epochs would be far too few
 DEAD_GRADIENT = 1e-12  # a norm far below the epsilon of AdamW, so that no weight moves
 
 
@@ -148,6 +150,7 @@ class Run:
         label = difference(args, default)
         if dataset.meta.get("starter"):  # apart from runs of the paper's size, in folders and tables
             label = "starter" if label == "default" else f"starter_{label}"
+        self.starter_defaults = vars(default) if dataset.meta.get("starter") else {}
         variant = run_folder.shorten(args.variant or label)
         self.dir = args.runs_dir / self.name / args.env / variant / f"seed{args.seed}"
         settings = fixed_settings(args) | {f"data.{name}": value for name, value in dataset.meta.items()}
@@ -214,7 +217,8 @@ class Run:
         save_code(script, self.dir)
 
     def close(self) -> None:
-        """Sends the final results and figures to Weights & Biases, and releases the folder."""
+        """Prints the results, sends them and the figures to Weights & Biases, and releases the folder."""
+        print(*closing_lines(self.dir, self.result), sep="\n", flush=True)
         for warning in self.result.get("dead", {}).values():  # training has scrolled them out of sight
             print(f"warning: {self.dir}: {warning}", flush=True)
         if self.lacks_actions and "trained" in self.result:
@@ -239,6 +243,11 @@ class Run:
 
         budgets = args.num_labels if args.stages == "all" and not self.lacks_actions else ()
         return [count for count in budgets if not is_done(f"policy-{count}")]
+
+    def updates_in_epochs(self, stage: str, epochs: float, batch_size: int) -> int:
+        """The updates of so many epochs. On the starter dataset, a stage's default has at least STARTER_UPDATES."""
+        updates = round(epochs * self.transitions / batch_size)
+        return max(updates, STARTER_UPDATES) if epochs == self.starter_defaults.get(f"{stage}_epochs") else updates
 
     def compile(self, loss_fn: Callable[..., Any]) -> Callable[..., Any]:
         """torch.compile of a loss. If that fails, the run warns, and computes this loss and all later ones eagerly."""

@@ -58,12 +58,16 @@ def start_opengl(backend: str, size: int) -> Any:
     return opengl.GLContext(size, size)
 
 
+def is_software(renderer: str) -> bool:
+    return any(word in renderer.lower() for word in SOFTWARE)
+
+
 def describe_renderer() -> str:
     """The name of the current OpenGL context's renderer. EGL falls back on software in silence, so this says it."""
     from OpenGL import GL  # only here: the backend must be chosen first
 
     name = GL.glGetString(GL.GL_RENDERER).decode()
-    return f"{name}, in software without a GPU" if any(word in name.lower() for word in SOFTWARE) else name
+    return f"{name}, in software without a GPU" if is_software(name) else name
 
 
 class Offscreen:

@@ -1,0 +1,49 @@
+"""The last lines of a run: its main results in plain words, and the files to open."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+SCORES = {"success_rate": ("success rate", ".0%"), "return": ("return", ".0f"), "open_loop": ("open-loop NMSE", ".3f")}
+FILES = {
+    "policy-*.mp4": "the policy's first episodes",
+    "world_model.png": "held-out frames and the model's predictions",
+    "slots.png": "what each slot attends to",
+    "actions.png": "true and probed actions",
+    "curves.png": "the learning curves",
+    "result.json": "all metrics",
+}
+
+
+def number(metrics: object, name: str) -> float | None:
+    """A scalar metric, if it was measured. A user's script may have recorded anything under our names."""
+    value = metrics.get(name) if isinstance(metrics, dict) else None
+    return value if isinstance(value, float) else None
+
+
+def describe_score(metrics: Any) -> str | None:
+    for name, (title, style) in SCORES.items():
+        if (score := number(metrics, name)) is not None:
+            text = f"{title} {score:{style}}"
+            if interval := metrics.get(f"{name}_ci95"):
+                text += f" (95% CI {interval[0]:{style}} to {interval[1]:{style}})"
+            return text
+    return None
+
+
+def closing_lines(folder: Path, result: dict[str, Any]) -> Iterator[str]:
+    """The lines for a run's folder and the content of its result.json."""
+    yield ""
+    if (nmse := number(result.get("trained"), "nmse")) is not None:
+        untrained = number(result.get("untrained"), "nmse")
+        control = "" if untrained is None else f", against {untrained:.3f} untrained"
+        yield f"Linear-probe NMSE: {nmse:.3f}{control} (0 is perfect, and 1 is chance)"
+    for name, metrics in result.items():
+        if (match := re.fullmatch(r"policy-(\d+)", name)) and (score := describe_score(metrics)):
+            yield f"Policy from {int(match[1]):,} labels: {score}"
+    for pattern, content in FILES.items():
+        for path in sorted(folder.glob(pattern)):
+            yield f"Open {path} for {content}"
