@@ -9,16 +9,17 @@ SEED ?= 1
 DEVICE = $(patsubst --device=%,%,$(lastword auto $(filter --device=%,$(subst --device ,--device=,$(strip $(FLAGS))))))
 # Up to 0.24.1 the quick start had a fixed camera. If its data or runs are here, today's get folders of their own.
 SUFFIX := $(shell grep -qs 'camera_scale": 0.0,' data/quickstart/*/meta.json runs/*/cheetah-run/start-*/*/args.json && echo -camera)
-# The quick start is --laptop under the paper's camera and color distractors, with fewer videos, labels and updates.
+# The quick start is --laptop with fewer videos, labels, updates and rollouts.
 START := --env cheetah-run --data-dir data/quickstart$(SUFFIX)
-SHORTER := --laptop --num-labels 500 --latent-dim 128 --probe-size 640 --lam-updates 500 --decoder-updates 500
+SHORTER := --laptop --num-labels 500 --lam-updates 1000 --decoder-updates 1000
 SHORTER += --policy-updates 1500 --eval-episodes 32 --eval-steps 200 --eval-envs 2
-# The best of the benchmark's grid for each of the two methods.
-TUNED := --lam-lr 0.003 --weight-decay 1
 # Its masks. sam: of the shipped segmenter, which was distilled from SAM 2.1; gt: the simulator's.
 MASKS ?= sam
 VARIANT := start-$(MASKS)$(SUFFIX)
-RUN = $(START) $(SHORTER) $(TUNED) --mask-source $(MASKS) --variant $(VARIANT) --seed $(SEED) --device $(DEVICE) $(FLAGS)
+# Runs that began up to 0.29.1 keep their flags.
+FORMER := --latent-dim 128 --probe-size 640 --batch-size 64 --lam-updates 500 --decoder-updates 500 --weight-decay 1
+BEGUN := $(shell grep -qs 'lam_updates": 500,' runs/*/cheetah-run/$(VARIANT)/seed$(SEED)/args.json && echo $(FORMER))
+RUN = $(START) $(SHORTER) $(BEGUN) --mask-source $(MASKS) --variant $(VARIANT) --seed $(SEED) --device $(DEVICE) $(FLAGS)
 LAPO_RUN := runs/lapo/cheetah-run/$(VARIANT)/seed$(SEED)
 MASKLAM_RUN := runs/masklam/cheetah-run/$(VARIANT)/seed$(SEED)
 LAPO_LOG := runs/logs/quickstart-lapo.log
@@ -70,8 +71,8 @@ check-device: $(INSTALLED)
 # The minutes are estimates for two idle cores; benchmarks/results/quickstart_cpu.json has a measurement.
 quickstart: check-device
 	@printf '\n[1/4] Rendering cheetah-run with moving backgrounds, camera and colors (about 2 minutes)\n'
-	$(BIN)/python make_dataset.py $(START) --laptop --seed 2 --episode-length 250 --shard-transitions 1000 \
-	    --train-transitions 20000 --test-transitions 2000 --num-videos 16 --camera-scale 0.1 --color-scale 0.1
+	$(BIN)/python make_dataset.py $(START) --laptop --seed 2 --shard-transitions 1000 \
+	    --train-transitions 20000 --test-transitions 2000 --num-videos 16
 ifeq ($(MASKS),sam)
 	@printf '\n[2/4] Masking all frames with the shipped segmenter, distilled from SAM 2.1 (about a minute)\n'
 	$(BIN)/python make_masks.py $(START) --student pretrained/cheetah-segmenter.pt --device $(DEVICE)
@@ -92,14 +93,17 @@ quickstart-lapo:
 	@sed -n '/saved script/p' $(LAPO_LOG)
 
 quickstart-masklam:
-	$(HALF_THE_CORES) $(BIN)/python masklam.py --no-idm-mask $(RUN)
+	$(HALF_THE_CORES) $(BIN)/python masklam.py $(if $(BEGUN),--no-idm-mask) $(RUN)
 
-# From nothing to a cheetah that runs, and its video.
+# An easier task than the default, with a fixed camera and more labels: a cheetah as fast as its demonstrator.
+CHEETAH := --env cheetah-run --data-dir data/fixed-camera
 cheetah: check-device
 	@$(BIN)/python -c 'from segmentation.weights import download; download("without SAM, run: make quickstart")'
-	$(BIN)/python masklam.py --env cheetah-run --mask-source sam --laptop --capture-video \
-	    --seed $(SEED) --device $(DEVICE) $(FLAGS)
-	@printf '\nOpen %s\n' runs/masklam/cheetah-run/*laptop_mask-source=sam*/seed$(SEED)/policy-*.mp4
+	$(BIN)/python make_dataset.py $(CHEETAH) --laptop --camera-scale 0 --color-scale 0 --episode-length 1000 \
+	    --train-transitions 120000 --test-transitions 10000 --num-videos 64
+	$(BIN)/python masklam.py $(CHEETAH) --runs-dir runs/fixed-camera --mask-source sam --laptop --capture-video \
+	    --idm-mask --latent-dim 1024 --probe-size 2400 --lam-updates 1800 --batch-size 64 --decoder-updates 8000 \
+	    --num-labels 20000 --eval-envs 10 --seed $(SEED) --device $(DEVICE) $(FLAGS)
 
 # Videos of the models in pretrained/: the quick start's cheetahs, and a keypoint policy on push.
 demo: $(INSTALLED)

@@ -111,7 +111,7 @@ class Args:
     seed: int = 0
     """another seed gives other episodes; the clips of each split stay the same"""
     laptop: bool = False
-    """the data of the method scripts' --laptop: the paper's distractors with synthetic backgrounds, in short episodes"""
+    """the data of the method scripts' --laptop: the paper's distractors with synthetic backgrounds"""
     noise_correlation: float = 0.0
     """correlation of --action-noise between consecutive steps, from 0 to below 1"""
     check: bool = field(default=False, kw_only=True)

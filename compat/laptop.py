@@ -17,10 +17,6 @@ from laptop_recipe.cloning import *  # noqa: F403
 LATER_FLAGS = (("clip_steps", "policy_shift"), ("policy_mask", "pretrain_encoder", "censored_loss"))
 METHODS_ONLY = ("decode_first", "crop", "lam_updates", "lam_lr", "decoder_updates", "probe_size")
 BASELINE_LAPTOP = {name: value for name, value in flags.LAPTOP.items() if name not in METHODS_ONLY}
-WARP_SUITES = {  # stage 1 in copies of lapo.py and masklam.py up to 0.29.1
-    "dcs": {"latent_dim": 1024, "probe_size": 2400, "lam_updates": 1800, "batch_size": 64},
-    "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_updates": 2000},
-}
 
 
 def with_todays_flags(args: Any) -> SimpleNamespace:

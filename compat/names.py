@@ -153,7 +153,6 @@ MOVED = {
     "importers.videos:beside": "compat.retired",
     "importers.videos:find_companion": "importers.readers.companions",
     "laom_labels:CodeHead": "laptop_recipe.networks",
-    "laptop_recipe.flags:WARP_SUITES": "compat.laptop",
     "linear_lam:Encoder": "lapo",
     "linear_lam:Impala": "lapo",
     "linear_lam:LATER": "lapo",

@@ -101,6 +101,10 @@ LAPTOP_DMW |= {"eval_episodes": 50, "eval_steps": 200, "eval_envs": 2}
 # Stage 1 of LAPO and MaskLAM.
 WARP_LAM: dict[str, Any] = {"warp": True, "frame_codes": True, "predict_later": True, "max_offset": 4, "lam_size": 64}
 WARP_LAM |= {"idm_scale": 1, "fdm_scale": 1, "batch_size": 32, "lam_lr": 3e-3}
+WARP_SUITES = {  # only in copies of the scripts up to 0.29.1
+    "dcs": {"latent_dim": 1024, "probe_size": 2400, "lam_updates": 1800, "batch_size": 64},
+    "dmw": {"latent_dim": 512, "probe_size": 1000, "lam_updates": 2000},
+}
 
 # Users' copies of a script read the tables above, so their values stay. Today's scripts pass these changes to `preset`.
 REVISION: dict[str, dict[str, Any]] = {

@@ -77,3 +77,10 @@ def test_another_index_replaces_torch_once():
     assert "--force-reinstall --index-url file:///cu126 torch==" in torch_install and "torchvision==" in torch_install
     assert "--no-deps dm_control==" in last
     assert not make("install", "TORCH_INDEX=file:///cu126")[1] and not make("install")[1]
+
+
+@pytest.mark.parametrize("updates", [500, 1000])
+def test_only_a_quick_start_that_began_with_other_flags_gets_them(updates):
+    write_json(Path("runs/lapo/cheetah-run/start-sam/seed1/args.json"), {"lam_updates": updates, "seed": 1})
+    printed, _ = make("--dry-run", "quickstart")
+    assert printed.count("--weight-decay 1") == 2 * printed.count("--no-idm-mask") == (2 if updates == 500 else 0)

@@ -1,16 +1,20 @@
 """A method script without a preset or a dataset, and one that meets another preset's dataset. All sizes are tiny."""
 
 import gc
+import importlib
+import os
 import re
 import runpy
 import shlex
 import shutil
+import subprocess
 import sys
 from functools import partial
 from pathlib import Path
 from unittest import mock
 
 import fake_gpu
+import gpu_memory
 import pooch
 import pytest
 import torch
@@ -229,3 +233,94 @@ def test_a_dataset_that_a_clean_run_began_gets_the_other_masks():
     run(f"{CPU} --stages lam --laptop --no-distractors")
     run(f"{CPU} --stages lam --laptop --mask-source sam --runs-dir second")
     assert only_result("second")["distilled"]
+
+
+@pytest.mark.parametrize(
+    ("command", "gib", "bfloat16", "reason"),
+    [
+        ("masklam.py", 7.8, True, "has 7.8 GiB, .* need about 9"),
+        ("masklam.py", 15, False, "has no bfloat16.*"),
+        ("masklam.py", 15, True, None),
+        ("laom_labels.py --env push", 15, True, "need about 17"),
+        ("masklam.py --no-laptop", 7.8, True, None),
+        ("masklam.py --batch-size 128", 7.8, True, None),
+    ],
+)
+def test_the_gpu_decides_the_preset_before_any_data_is_made(command, gib, bfloat16, reason, monkeypatch, capsys):
+    monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
+    with fake_gpu.cards(gib, bfloat16):
+        default = parsed(f"python {command}")
+    assert default.encoder == ("patch" if reason else "impala") and not Path("data").exists()
+    assert re.fullmatch(f"The Fake GPU .*{reason}, so this runs --laptop\n" if reason else "", capsys.readouterr().out)
+
+
+def test_a_small_gpu_stays_with_the_preset_of_the_dataset_that_it_began():
+    with fake_gpu.cards(7.8):
+        with mock.patch("common.cli.write_arrays", side_effect=InterruptedError), pytest.raises(InterruptedError):
+            run("python masklam.py --device cuda")
+        assert missing_data.preset_of(DATA) == "laptop"
+        assert all(parsed(f"python {script} --device cuda").laptop for script in ("masklam.py", "baselines/bc.py"))
+        cli.write_json(DATA / "meta.json", {"starter": True})
+        assert not parsed("python masklam.py --device cuda").laptop
+
+
+@pytest.mark.filterwarnings("ignore:Accessing the data pointer")
+@pytest.mark.parametrize("script", gpu_memory.METHODS)
+def test_the_need_of_a_script_is_its_count_on_fake_tensors(script):
+    counted = {suite: gpu_memory.with_margin(gpu_memory.tensor_gib(script, suite)) for suite in gpu_memory.ENVS}
+    assert importlib.import_module(script).GPU_GIB == counted
+    assert "| `{}.py` | {dcs} | {dmw} |".format(script, **counted) in (ROOT / "docs/install.md").read_text()
+
+
+def test_a_full_gpu_ends_a_run_with_one_line(data_dir, capsys):
+    full = 'raise torch.OutOfMemoryError("CUDA out of memory. Tried to allocate 2.00 GiB")'
+    Path("mine.py").write_text((ROOT / "masklam.py").read_text().replace('logs["loss"].backward()', full))
+    command = [sys.executable, "mine.py", *CPU.split()[2:], "--env", "planted", "--data-dir", data_dir]
+    ended = subprocess.run(command, env=os.environ | {"PYTHONPATH": str(ROOT)}, capture_output=True, text=True)
+    assert ended.returncode == 1 and "Traceback" not in ended.stderr
+    assert re.match("mine.py: the GPU ran out of memory; halve --batch-size.*--laptop", ended.stderr.splitlines()[-1])
+    cli.report_error(RuntimeError, RuntimeError("another cause"), None)
+    assert "RuntimeError: another cause" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("flags", "updates"),
+    [("", [10_000, 10_000]), ("--lam-epochs 3 --policy-updates 7", [30, 7])],
+)
+def test_the_starter_gets_enough_updates_unless_the_user_counts_them(flags, updates, losses):
+    run("python make_dataset.py --starter --backgrounds synthetic")
+    with mock.patch("laptop_recipe.progress.Progress", return_value=mock.Mock(steps=[], start=0)) as progress:
+        run(f"{GPU} --mask-source gt --lam-updates None --policy-updates None {flags}")
+    assert [call.args[5] for call in progress.call_args_list] == [*updates, 1]
+
+
+@pytest.mark.parametrize(
+    ("renderer", "flags", "quality"),
+    [("llvmpipe", "", "smooth"), ("llvmpipe", "--quality full", "full"), ("Fake GPU", "", "full")],
+)
+def test_software_renders_a_cheaper_starter_which_resumes_anywhere(renderer, flags, quality, monkeypatch, capsys):
+    monkeypatch.setitem(globals(), "SMALL", SMALL.removesuffix("--quality fast"))
+    command = "python make_dataset.py --starter --backgrounds synthetic"
+    with mock.patch("common.sim.rendering.describe_renderer", return_value=renderer):
+        run(f"{command} {flags}")
+    assert ("so this takes --quality smooth" in capsys.readouterr().out) == (quality == "smooth")
+    shard = DATA / "test/00000.h5"
+    before = shard.read_bytes()
+    shard.unlink()
+    other = "Fake GPU" if quality == "smooth" else "llvmpipe"
+    with mock.patch("common.sim.rendering.describe_renderer", return_value=other):
+        run(command)
+    assert read_json(DATA / "meta.json")["quality"] == quality and shard.read_bytes() == before
+
+
+def test_a_run_names_an_easier_dataset_and_ends_with_its_results_and_files(capsys):
+    run("python make_dataset.py --laptop --camera-scale 0 --color-scale 0")
+    for _ in range(2):  # also when it is finished
+        run(f"{CPU} --laptop --capture-video --eval-episodes 2 --variant x")
+        output = capsys.readouterr().out
+        result = only_result()
+        nmse, score, video, metrics = output.splitlines()[-4:]
+        assert f"{result['trained']['nmse']:.3f}, against {result['untrained']['nmse']:.3f} untrained" in nmse
+        assert re.fullmatch(r"Policy from 30 labels: return \d+ \(95% CI -?\d+ to \d+\)", score)
+        assert "policy-30.mp4" in video and all(Path(line.split()[1]).is_file() for line in (video, metrics))
+        assert "has a fixed camera and colors" in output

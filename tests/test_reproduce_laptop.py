@@ -6,9 +6,9 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
+import fake_gpu
 import psutil
 import pytest
-import torch
 import tyro
 from checkout import ROOT
 
@@ -128,7 +128,9 @@ def test_from_nothing_to_a_claims_figure_at_a_tiny_size(tmp_path, monkeypatch, c
     ("gpus", "gigabytes", "flags", "jobs"),
     [
         (0, 99, "", 6),
-        (2, 99, "", 2),
+        (1, 99, "", 2),
+        (2, 99, "", 4),
+        (4, 99, "", 6),
         (2, 99, "--device cpu", 6),
         (2, 99, "--device=cuda:1", 1),
         (2, 1, "--jobs 5", 5),
@@ -142,8 +144,8 @@ def test_jobs_fit_the_gpus_and_the_free_memory(gpus, gigabytes, flags, jobs, tmp
     monkeypatch.setattr(reproduce, "cpu_count", lambda: 6)
     monkeypatch.setitem(reproduce.run_here.__globals__, "CONTAINER_MEMORY", tmp_path / "none")
     monkeypatch.setattr(psutil, "virtual_memory", lambda: SimpleNamespace(available=gigabytes * 1e9))
-    monkeypatch.setattr(torch.cuda, "device_count", lambda: gpus)
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", ",".join(map(str, range(gpus))))
     words = f"main-table --laptop --dry-run --env cheetah-run {flags}".split()
-    reproduce.main(*tyro.cli(Args, args=words, return_unknown_args=True))
+    with fake_gpu.cards(gib=3, count=gpus):
+        reproduce.main(*tyro.cli(Args, args=words, return_unknown_args=True))
     assert f" on {jobs} core" in capsys.readouterr().err

@@ -218,7 +218,8 @@ class Run:
 
     def close(self) -> None:
         """Prints the results, sends them and the figures to Weights & Biases, and releases the folder."""
-        print(*closing_lines(self.dir, self.result), sep="\n", flush=True)
+        for line in closing_lines(self.dir, self.result):
+            print(line, flush=True)
         for warning in self.result.get("dead", {}).values():  # training has scrolled them out of sight
             print(f"warning: {self.dir}: {warning}", flush=True)
         if self.lacks_actions and "trained" in self.result:

@@ -36,7 +36,6 @@ def describe_score(metrics: Any) -> str | None:
 
 def closing_lines(folder: Path, result: dict[str, Any]) -> Iterator[str]:
     """The lines for a run's folder and the content of its result.json."""
-    yield ""
     if (nmse := number(result.get("trained"), "nmse")) is not None:
         untrained = number(result.get("untrained"), "nmse")
         control = "" if untrained is None else f", against {untrained:.3f} untrained"

@@ -35,9 +35,10 @@ def test_defaults_are_the_methods(env, quick, laptop):
     method = masklam.defaults(env, quick, laptop)
     expected = {name.replace("lam_", "idm_"): value for name, value in vars(method).items()}
     expected |= {"swap_backgrounds": False, "idm_weight_decay": None}
-    if laptop:  # the policy and the number of samples are the same; the IDM keeps stacked frames
+    if laptop:  # the policy is the same; the IDM keeps stacked frames, and has no fewer samples
         own = {"idm_scale": 2, "idm_lr": 2e-3, "latent_dim": 128, "batch_size": 64}
-        own["idm_updates"] = method.lam_updates * method.batch_size / own["batch_size"]
+        own["idm_updates"] = idm.defaults(env, quick, laptop).idm_updates
+        assert own["idm_updates"] * own["batch_size"] >= method.lam_updates * method.batch_size
         expected |= own | {"probe_size": 640, "input_mask": True}
     for baseline in (bc, idm):
         assert vars(baseline.defaults(env, quick, laptop)).items() <= expected.items()
@@ -61,7 +62,7 @@ def test_only_the_labelled_actions_count(script, additions, tmp_path, capsys):
     first, second = (torch.load(path)["model"] for path in tmp_path.glob("runs/*/planted/*/seed1/policy-10.pt"))
     assert all(first[name].equal(second[name]) for name in first)
     run(script, tmp_path, *flags, "--variant", "a", "--num-labels", "10")
-    assert capsys.readouterr().out.endswith("is finished\n")
+    assert "is finished\n" in capsys.readouterr().out
 
 
 def test_the_idms_weight_decay_leaves_the_policy_alone(tmp_path, monkeypatch):

@@ -4,6 +4,8 @@ A script runs with --device meta. Its losses run on torch's fake CUDA tensors, s
 """
 
 import contextlib
+from types import SimpleNamespace
+from unittest import mock
 
 import torch
 from torch import Tensor
@@ -66,3 +68,17 @@ def cuda_with_autocast():
     finally:
         torch.set_autocast_enabled("cuda", False)
         torch.set_autocast_dtype("cuda", dtype)
+
+
+def cards(gib, bfloat16=True, count=1):
+    """Within it, torch reports so many GPUs of this kind. Nothing can compute on them."""
+    return mock.patch.multiple(
+        torch.cuda,
+        is_available=lambda: count > 0,
+        device_count=lambda: count,
+        get_arch_list=list,
+        get_device_capability=lambda device: (8, 6) if bfloat16 else (7, 5),
+        get_device_name=lambda device: "Fake GPU",
+        get_device_properties=lambda device: SimpleNamespace(total_memory=gib * 2**30),
+        is_bf16_supported=lambda including_emulation=True: bfloat16 or including_emulation,
+    )

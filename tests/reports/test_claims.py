@@ -16,7 +16,8 @@ from common.cli import write_json
 from common.run import difference
 from common.tasks import TASKS
 from reports import claims, overnight
-from reports.runs import read_runs
+from reports.recorded import read as read_record
+from reports.runs import has_former_preset, read_runs
 
 NMSE = {"masklam": 0.1, "laom_labels": 0.1, "lapo": 0.4, "laof": 0.5, "lapo_slots": 0.6}
 ABLATED = {"no-loss-mask": 3, "no-mask-channel": 1.5, "max-offset=1": 1.5}  # factors of the NMSE
@@ -108,7 +109,7 @@ def test_an_interval_comes_from_the_comparisons_own_seeds(runs, recorded, monkey
     assert row(runs, "mask channel", monkeypatch).ours.endswith(
         f"0.67 ({np.exp(-margin) / 1.5:.2f} to {np.exp(margin) / 1.5:.2f} over seeds)"
     )
-    single = row(recorded[(recorded.seed == 1) | ~having(recorded, "no-idm-mask")], "mask channel", monkeypatch)
+    single = row(recorded[(recorded.seed == 1) | ~having(recorded, "no-mask-channel")], "mask channel", monkeypatch)
     assert single.verdict == "undecided" and single.ours.endswith(": 0.67")
 
 
@@ -153,9 +154,29 @@ def test_other_flags_do_not_count_but_a_collapse_does(runs, monkeypatch):
         assert row(runs.assign(notes=notes), "lowest NMSE", monkeypatch).verdict == verdict
 
 
-def test_ablations_alone_do_not_pass_for_the_main_table(runs, monkeypatch):
-    ablations = runs[having(runs, "no-idm-mask")]
-    assert "0.67" in row(ablations, "mask channel", monkeypatch).ours
+def test_ablations_alone_do_not_pass_for_the_main_table(monkeypatch):
+    runs = read_record()
+    ablations = runs[["no-idm-mask" in notes for notes in runs.notes]]
+    assert row(ablations, "mask channel", monkeypatch).ours == row(runs, "mask channel", monkeypatch).ours
+
+
+def test_runs_of_two_presets_are_not_compared(runs, monkeypatch):
+    assert not runs.former_preset.any()
+    assert "LAOF < 1: not run" in row(runs.assign(former_preset=runs.script == "laof"), "lowest NMSE", monkeypatch).ours
+
+
+@pytest.mark.parametrize(
+    ("args", "difference", "is_former"),
+    [
+        ({"latent_dim": 1024}, [], True),
+        ({"latent_dim": 128}, ["latent-dim=128"], True),
+        ({"latent_dim": 64, "idm_mask": False}, ["latent-dim=64", "no-idm-mask"], True),
+        ({"latent_dim": 128, "idm_mask": False}, [], False),
+        ({"latent_dim": 1024, "idm_mask": True}, ["latent-dim=1024", "idm-mask"], False),
+    ],
+)
+def test_a_stored_run_tells_its_preset(args, difference, is_former):
+    assert has_former_preset(args | {"laptop": True}, difference) == is_former
 
 
 def test_the_page_opens_with_the_claims_and_has_every_sweep(runs_dir, tmp_path, monkeypatch, capsys):

@@ -128,7 +128,7 @@ def test_an_older_baseline_run_continues_only_with_released_modules(train_bc, ca
         train_bc()
     edit(Path("baselines/skeleton.py"), "nn.GELU", "nn.ReLU")
     train_bc()
-    assert capsys.readouterr().out.endswith("is finished\n")
+    assert "is finished\n" in capsys.readouterr().out
 
 
 def test_a_false_start_of_a_baseline_keeps_no_module(train_bc):
