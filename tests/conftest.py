@@ -4,7 +4,6 @@ import ctypes
 import gc
 import os
 import sys
-import time
 from pathlib import Path
 
 import planted
@@ -23,17 +22,12 @@ torch.set_num_threads(1)
 os.environ["NUMBA_DISABLE_JIT"] = "1"
 
 LONGEST = ("test_methods.py", "test_losses.py", "test_simulators.py", "test_keypoint_policy.py", "test_make_dataset.py")
-LONGEST = ("test_compatibility.py", "test_compile.py", *LONGEST)
+LONGEST = ("test_compatibility.py", "test_compile.py", "test_whole_plan.py", *LONGEST)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """The files that take longest go first, so that no process waits for one in the end."""
     items.sort(key=lambda item: (*LONGEST, item.path.name).index(item.path.name))
-
-
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    if item.get_closest_marker("slow") and time.time() > float(os.environ.get("SLOW_TESTS_DEADLINE", "inf")):
-        pytest.skip("CI's time is up on this processor; `make test-all` runs it")
 
 
 def pytest_collection_finish() -> None:

@@ -27,6 +27,7 @@ import make_dataset
 import make_figures
 import make_masks
 import masklam
+from common import dino_weights
 from common.cli import read_json
 from common.data import Dataset
 from common.run import releases
@@ -34,6 +35,7 @@ from common.saved_script import USE_SAVED_SCRIPT
 from compat.names import MOVED
 from extras import labels
 
+DINO = "vit_small_patch14_dinov2.lvd142m"
 FINISHED = Path("runs/masklam/cheetah-run/finished/seed1")
 COPY_FLAGS = {
     "lapo": "",
@@ -45,19 +47,17 @@ COPY_FLAGS = {
 }
 
 
-SLOW_RELEASES = [
-    pytest.param(commit, marks=[pytest.mark.slow, *[pytest.mark.exhaustive] * (commit not in old_versions.FORMATS)])
-    for commit in RELEASES
-]
+def slow(commits):
+    return [pytest.param(commit, marks=pytest.mark.slow) for commit in commits]
 
 
-@pytest.fixture(scope="module", params=[*SLOW_RELEASES[:-1], RELEASES[-1]])
+@pytest.fixture(scope="module", params=[*slow(RELEASES[:-1]), RELEASES[-1]])
 def source(request, tmp_path_factory) -> Path:
     """The files of a release."""
     return old_versions.export(request.param, tmp_path_factory.mktemp("source"))
 
 
-@pytest.fixture(scope="module", params=SLOW_RELEASES)
+@pytest.fixture(scope="module", params=slow(old_versions.FORMATS))
 def written(request, tmp_path_factory) -> Path:
     return old_versions.write(request.param, tmp_path_factory.mktemp("release"))
 
@@ -169,6 +169,9 @@ def test_the_same_command_ends_an_unfinished_run_as_it_would_have(release, scrip
 def test_copied_script_trains(release, folder, script):
     if not has_script(release, script):
         pytest.skip(f"this release has no {script}")
+    needs_dino = script == "lapo_slots" and DINO in (release / "lapo_slots.py").read_text()
+    if needs_dino and not dino_weights.download(DINO):
+        pytest.skip("facebook/dinov2-small cannot be downloaded")
     shutil.copy(folder / "raft.pth", ".")
     shutil.copy(release / f"{script}.py", "copied.py")
     run_main(load(Path("copied.py")), f"{RELEASE_RUN} {COPY_FLAGS[script]} --lam-updates 2 --variant copy")

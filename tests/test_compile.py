@@ -11,7 +11,7 @@ import pytest
 import torch
 from checkout import ROOT
 from functorch.compile import make_boxed_func
-from preset_runs import METHODS, PRESETS
+from preset_runs import METHODS
 from research import python
 from torch._dynamo.backends.common import aot_autograd
 
@@ -23,7 +23,7 @@ from common.tasks import TASKS
 
 pytestmark = pytest.mark.slow
 
-SUITES = ("cheetah-run", "push")
+PRESETS = ("paper", "laptop")  # --quick has the graphs of the paper's networks
 CASES = [(script, preset, "") for script in (*METHODS, "baselines.bc", "baselines.idm") for preset in PRESETS]
 CASES += [("masklam", preset, "--occlusion 0.5 --mask-dilation 1 --stages lam") for preset in ("paper", "laptop")]
 CASES += [("linear_lam", preset, "") for preset in ("paper", "quick")]
@@ -60,11 +60,8 @@ def losses(runs="runs"):
 @pytest.mark.parametrize(
     ("script", "preset", "flags", "task"),
     [
-        *(
-            pytest.param(*case, task, marks=[pytest.mark.exhaustive] * (task == "push" or "quick" in case))
-            for case in CASES
-            for task in SUITES
-        ),
+        *((*case, "cheetah-run") for case in CASES),
+        *((*case, "push") for case in CASES if "laptop" in case),  # only this preset has other networks there
         *((*case, "planted") for case in OTHER_FLAGS),
     ],
 )

@@ -1,13 +1,12 @@
 """From videos of a drawn arm to exported actions and a driving policy, after what an ordinary day changes."""
 
-import importlib.util
 from pathlib import Path
 
+import drawn_arm
 import numpy as np
 import pandas as pd
 import pytest
 import tyro
-from checkout import SHARED, first_existing
 
 import import_data
 import keypoint_policy
@@ -22,12 +21,8 @@ RUN = "runs/keypoint_policy/d/v/seed1"
 
 @pytest.fixture
 def cases(tmp_path, monkeypatch):
-    path = first_existing(SHARED / "inputs/recordings.py", otherwise="needs the generator of the drawn arm")
-    spec = importlib.util.spec_from_file_location("drawn_arm", path)
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
     monkeypatch.chdir(tmp_path)
-    return module
+    return drawn_arm
 
 
 @pytest.fixture

@@ -35,7 +35,6 @@ def run_tiny(name, words, raft):
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 def test_the_whole_plan_gives_every_claim_a_figure_on_all_its_tasks(tmp_path, monkeypatch, capsys, folder):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(overnight, "META_WORLD", f"{DATA} --action-noise 0.3")  # or the first actions are constant

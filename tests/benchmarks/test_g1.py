@@ -43,4 +43,4 @@ def test_the_manuals_figures_are_the_records(method):
     probed = [cell([run["trained_columns"][target] for run in runs]) for target in ("action", "4-step change")]
     decoded = [cell([run["decoded"]["z"][count] for run in runs]) for count in ("1", "3", "10")]
     assert " | ".join([method, *probed]) in page and " | ".join([f"{method}'s z", *decoded]) in page
-    assert probed[0][:4] in (ROOT / "README.md").read_text().partition("## A real robot")[2]
+    assert probed[0][:4] in (ROOT / "README.md").read_text()

@@ -7,7 +7,8 @@ import sys
 from pathlib import Path
 from unittest import mock
 
-from checkout import ROOT, SHARED, first_existing
+import research_cases
+from checkout import ROOT
 
 from common import cli
 from common.cli import read_json
@@ -19,9 +20,7 @@ FAST = f"{TINY} --encoder patch --lam-updates 2"
 
 def write_case(name, folder, monkeypatch):
     """Writes a case's files, and goes to their folder."""
-    path = first_existing(SHARED / "inputs/research_cases.py", otherwise="needs the generator of the research cases")
-    monkeypatch.chdir(ROOT)
-    runpy.run_path(str(path))[name](folder)
+    getattr(research_cases, name)(folder)
     monkeypatch.chdir(folder)
     monkeypatch.syspath_prepend(folder)
     monkeypatch.setattr(sys, "dont_write_bytecode", True)

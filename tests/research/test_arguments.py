@@ -111,21 +111,21 @@ def test_an_interrupt_after_a_run_leaves_ipython_alive(case, tmp_path):
 
 @pytest.mark.parametrize("dimensions", [1, 2])
 def test_two_latent_dimensions(case, dimensions):
-    case("two_latent_dimensions")
+    case("first_day")
     python(f"masklam.py {FAST} --latent-dim {dimensions} --variant a")
     python("export_latents.py runs/masklam/d/a/seed1")
     assert np.load("runs/masklam/d/a/seed1/latents/d/test.npz")["z"].shape == (49, dimensions)
 
 
 def test_batch_of_one(case):
-    case("batch_of_one")
+    case("first_day")
     with pytest.raises(UserError, match=r"--batch-size 1: .* at least 2"):
         python("masklam.py --env d --laptop --lam-updates 4 --decoder-updates 10 --policy-updates 4 --batch-size 1")
     assert not Path("runs").exists()
 
 
 def test_checkpoint_does_not_fit(case):
-    case("checkpoint_does_not_fit")
+    case("first_day")
     limit = "import resource, runpy; resource.setrlimit(resource.RLIMIT_FSIZE, (409_600, 409_600))"
     program = f"{limit}; runpy.run_module('masklam', run_name='__main__', alter_sys=True)"
     error = process("-c", program, *TINY.split(), "--variant", "a").stderr

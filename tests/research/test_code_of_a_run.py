@@ -87,7 +87,7 @@ def test_packages_and_relative_imports_count_but_libraries_do_not(tmp_path, monk
 
 
 def test_variant_with_slash(case):
-    case("variant_with_slash")
+    case("first_day")
     for flags in ("--variant base", "--variant ablate/two", "--variant apart --runs-dir runs/other"):
         python(f"masklam.py {FAST} {flags}")
     python("make_figures.py")

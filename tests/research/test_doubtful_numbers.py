@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_dead_training(case, capsys):
-    case("dead_training")
+    case("first_day")
     # Further apart than the case's rates, so that no processor's rounding decides.
     for variant, rate in {"sound": 0.001, "high": 0.05}.items():
         python(f"masklam.py {TINY} --lam-updates 20 --batch-size 8 --latent-dim 32 --lam-lr {rate} --variant {variant}")
@@ -58,7 +58,7 @@ def test_a_small_probe_says_how_much_it_inflates(samples):
 
 def test_the_untrained_control_has_calibrated_batch_norm(case):
     """With a rate of 0, training does nothing but calibrate it."""
-    case("dead_training")
+    case("first_day")
     python(f"masklam.py {FAST} --lam-lr 0 --lam-updates 100 --max-offset 1 --variant a")
     assert result("a")["untrained"]["nmse"] == pytest.approx(result("a")["trained"]["nmse"], rel=0.03)
     assert torch.load("runs/masklam/d/a/seed1/lam.pt")["model"]["idm.0.layers.0.num_batches_tracked"] == 100

@@ -51,7 +51,7 @@ def begin(command):
 
 
 def test_a_copy_with_a_history_of_its_own(case, tmp_path):
-    case("dead_training")
+    case("first_day")
     shutil.copy(old_versions.export("6f4c371", tmp_path / "old") / "masklam.py", "mine.py")
     edit("mine.py", "    seed: int = 1\n", "    history: int = 2\n    seed: int = 1\n")
     flags = f"--env d --quick --lam-updates 1 --probe-size 4 {ALL_STAGES}"
@@ -68,7 +68,7 @@ def test_a_copy_with_a_history_of_its_own(case, tmp_path):
 @pytest.mark.parametrize("field", ["policy_shift: int = 2", "clip_steps: int = 0", "policy_mask: bool = True"])
 @pytest.mark.parametrize("preset", ["--quick", "--laptop"])
 def test_a_copys_own_field_is_no_later_flag_of_ours(field, preset, case, tmp_path):
-    case("dead_training")
+    case("first_day")
     shutil.copy(old_versions.export("83420d9", tmp_path / "old") / "masklam.py", "mine.py")
     command = f"mine.py --env d {preset} --lam-updates 1 --probe-size 4 --batch-size 4 {ALL_STAGES}"
     python(f"{command} --variant plain")
@@ -78,7 +78,7 @@ def test_a_copys_own_field_is_no_later_flag_of_ours(field, preset, case, tmp_pat
 
 
 def test_a_flag_with_an_earlier_default_asks_for_a_new_run(case, tmp_path):
-    case("dead_training")
+    case("first_day")
     old_versions.export("83420d9", tmp_path / "old")
     command = "masklam.py --env d --laptop --stages lam --lam-updates 2 --probe-size 4"
     python(f"old/{command}")
@@ -103,7 +103,7 @@ def test_a_command_finds_its_run_after_a_default_has_changed(updates, tmp_path, 
 
 @pytest.mark.parametrize("flags", ["", "--predict-mask 0", "--predict-mask 0.1"])
 def test_a_run_of_the_earlier_laptop_recipe_resumes_as_it_was(flags, case, tmp_path):
-    case("dead_training")
+    case("first_day")
     old_versions.export("83420d9", tmp_path / "old")
     command = f"masklam.py --env d --laptop --stages lam --lam-updates 2 --probe-size 4 {flags}"
     python(f"old/{command} --runs-dir whole")
@@ -116,7 +116,7 @@ def test_a_run_of_the_earlier_laptop_recipe_resumes_as_it_was(flags, case, tmp_p
 
 
 def test_main_returns_on_a_finished_older_run(case, tmp_path, capsys):
-    case("dead_training")
+    case("first_day")
     old_versions.export("83420d9", tmp_path / "old")
     python("old/masklam.py --env d --laptop --stages lam --lam-updates 2 --variant a")
     before = result("a")
@@ -129,7 +129,7 @@ def test_main_returns_on_a_finished_older_run(case, tmp_path, capsys):
 
 
 def test_an_unfinished_import_whose_log_has_another_clock(case, tmp_path):
-    case("dead_training")
+    case("first_day")
     shutil.rmtree("data")
     for path in Path("day1-actions").iterdir():
         pd.read_csv(path).assign(timestamp=np.arange(50) / 7).to_csv(path, index=False)
@@ -144,7 +144,7 @@ def test_an_unfinished_import_whose_log_has_another_clock(case, tmp_path):
 
 
 def test_a_controller_warns_after_an_import_of_bgr(case):
-    case("dead_training")
+    case("first_day")
     python(f"{FIRST} --name bgr --channels bgr")
     for env in ("d", "bgr"):
         python(f"masklam.py {FAST} {ALL_STAGES} --env {env} --variant a")
@@ -157,7 +157,7 @@ def test_a_controller_warns_after_an_import_of_bgr(case):
 
 
 def test_released_figures_are_drawn(case):
-    case("dead_training")
+    case("first_day")
     figures, teaser, ten = map(
         importlib.import_module, ["benchmarks.figures", "benchmarks.teaser", "benchmarks.ten_episodes"]
     )
