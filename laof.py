@@ -57,6 +57,7 @@ from common.cli import UserError
 from common.masks import resize, unpack_masks
 from laptop_recipe.frame_cache import share_frames
 from laptop_recipe.laof_networks import FlowMLP, FrameCodes, WarpModel
+from laptop_recipe.overrides import build
 
 # --- end method ---
 
@@ -86,7 +87,7 @@ class MethodArgs:
     lam_epochs: float = 2
     """latent action model: passes over the train split"""
     lam_updates: int | None = None
-    """latent action model: updates, whatever --lam-epochs says; None: from that"""
+    """latent action model: updates; None: as many as --lam-epochs take"""
     lam_lr: float = 6e-4
     """latent action model: peak learning rate"""
     lam_clip: float = math.inf
@@ -94,7 +95,7 @@ class MethodArgs:
     policy_epochs: float = 2
     """latent policy: passes over the train split"""
     policy_updates: int | None = None
-    """latent policy: updates; None: from --policy-epochs"""
+    """latent policy: updates; None: as many as --policy-epochs take"""
     policy_lr: float = 4e-4
     """latent policy: peak learning rate"""
     policy_clip: float = math.inf
@@ -330,7 +331,7 @@ class LatentActionModel(nn.Module):
         super().__init__()
         size = min(size, args.lam_size or size)
         if args.frame_codes:
-            self.idm = FrameCodes(args, size, trunks=TRUNKS)
+            self.idm = build(FrameCodes, args, size, trunks=TRUNKS)
         else:
             self.idm = Encoder(2 * 3, args.idm_scale, size, args.latent_dim, args.encoder)
         shape = args.world_model_width, size, args.latent_dim

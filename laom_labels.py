@@ -52,6 +52,7 @@ from collections.abc import Iterator
 
 from common.cli import UserError
 from laptop_recipe.networks import code_networks
+from laptop_recipe.overrides import build
 
 # --- end method ---
 
@@ -81,7 +82,7 @@ class MethodArgs:
     lam_epochs: float = 2
     """latent action model: passes over the train split"""
     lam_updates: int | None = None
-    """latent action model: updates, whatever --lam-epochs says; None: from that"""
+    """latent action model: updates; None: as many as --lam-epochs take"""
     lam_lr: float = 6e-4
     """latent action model: peak learning rate"""
     lam_clip: float = math.inf
@@ -89,7 +90,7 @@ class MethodArgs:
     policy_epochs: float = 2
     """latent policy: passes over the train split"""
     policy_updates: int | None = None
-    """latent policy: updates; None: from --policy-epochs"""
+    """latent policy: updates; None: as many as --policy-epochs take"""
     policy_lr: float = 4e-4
     """latent policy: peak learning rate"""
     policy_clip: float = math.inf
@@ -298,7 +299,7 @@ class LatentActionModel(nn.Module):
         self.frame_codes = args.frame_codes
         size = min(size, args.lam_size or size)
         if args.frame_codes:
-            self.encoder, self.action_head, self.observation_head = code_networks(args, size, trunks=TRUNKS)
+            self.encoder, self.action_head, self.observation_head = build(code_networks, args, size, trunks=TRUNKS)
             self.target = copy.deepcopy(self.encoder).requires_grad_(False)
         else:
             if args.encoder == "patch":

@@ -49,6 +49,7 @@ from laptop_recipe.progress import Progress
 # --- method: imports ---
 from laptop_recipe.keypoint_flow import Keypoints, KeypointWarp
 from laptop_recipe.networks import FrameCodes, PatchDecoder, WarpModel, newest_frame, whole_window, with_target
+from laptop_recipe.overrides import build, fill_defaults
 from laptop_recipe.part_motion import PartMotion
 
 # --- end method ---
@@ -79,7 +80,7 @@ class MethodArgs:
     lam_epochs: float = 2
     """latent action model: passes over the train split"""
     lam_updates: int | None = None
-    """latent action model: updates, whatever --lam-epochs says; None: from that"""
+    """latent action model: updates; None: as many as --lam-epochs take"""
     lam_lr: float = 6e-4
     """latent action model: peak learning rate"""
     lam_clip: float = math.inf
@@ -87,7 +88,7 @@ class MethodArgs:
     policy_epochs: float = 2
     """latent policy: passes over the train split"""
     policy_updates: int | None = None
-    """latent policy: updates; None: from --policy-epochs"""
+    """latent policy: updates; None: as many as --policy-epochs take"""
     policy_lr: float = 4e-4
     """latent policy: peak learning rate"""
     policy_clip: float = math.inf
@@ -269,26 +270,26 @@ class LatentActionModel(nn.Module):
 
     def __init__(self, args: Args, size: int, action_dim: int) -> None:
         super().__init__()
-        self.args = args
+        self.args = fill_defaults(args, Args)
         self.decoder_offset = args.max_offset if args.predict_later else 1  # k of the z that action decoders read
         size = min(size, args.lam_size or size)
-        if args.keypoint_flow:
-            self.idm, self.idm_input = Keypoints(3, args.idm_scale, args.latent_dim), whole_window
-        elif args.part_motion:
-            self.idm = PartMotion(3, args.idm_scale, size, args.latent_dim)
-            self.idm_input = whole_window
-        elif args.frame_codes:  # --laptop
-            self.idm, self.idm_input = FrameCodes(3, args, size, trunks=TRUNKS), whole_window
-        else:
+        if not (args.frame_codes or args.keypoint_flow or args.part_motion):
             self.idm = Encoder(2 * 3 * 3, args.idm_scale, size, args.latent_dim, args.encoder)
-            self.idm_input = both_stacks
-        sizes = args.fdm_scale, size, args.latent_dim
-        if args.warp:  # --laptop
-            self.fdm = KeypointWarp(*sizes) if args.keypoint_flow else WarpModel(*sizes)
-            self.fdm_input = newest_frame
         else:
+            self.idm = added_idm(args, 3, size)
+        sizes = args.fdm_scale, size, args.latent_dim
+        if not args.warp:
             self.fdm = ForwardModel(3 * 3, *sizes, args.encoder)
-            self.fdm_input = current_stack
+        else:
+            self.fdm = KeypointWarp(*sizes) if args.keypoint_flow else WarpModel(*sizes)
+
+    def idm_input(self, window: Tensor) -> Tensor:
+        if self.args.frame_codes or self.args.keypoint_flow or self.args.part_motion:
+            return whole_window(window)
+        return both_stacks(window)
+
+    def fdm_input(self, window: Tensor) -> Tensor:
+        return newest_frame(window) if self.args.warp else current_stack(window)
 
     def infer(self, window: Tensor) -> Tensor:
         """The latent action (B, d_z) between the current stack and the one that ends k frames later."""
@@ -297,6 +298,15 @@ class LatentActionModel(nn.Module):
     def predict(self, window: Tensor, z: Tensor) -> Tensor:
         """The next frame (B, 3, H, W) after the current stack."""
         return self.fdm(self.fdm_input(window), z)
+
+
+def added_idm(args: Args, channels: int, size: int) -> nn.Module:
+    """Not the paper's: the IDM of --laptop, or one of its two options."""
+    if args.keypoint_flow:
+        return Keypoints(channels, args.idm_scale, args.latent_dim)
+    if args.part_motion:
+        return PartMotion(channels, args.idm_scale, size, args.latent_dim)
+    return build(FrameCodes, channels, args, size, trunks=TRUNKS)
 
 
 # --- end method ---
@@ -313,15 +323,21 @@ def model_inputs(batch: Batch, args: Args) -> Tensor:
 
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Mean squared error of the predicted next frame over all pixels (the paper's equation 1)."""
-    # `with_target` changes nothing in the paper. The IDM of --part-motion needs o_{t+1} before it is replaced.
-    window = with_target(model_inputs(batch, args), args.predict_later and not args.part_motion, args.keypoint_flow)
+    window = training_window(batch, args)
     z = model.infer(window)
-    window = with_target(window, args.part_motion)
-    prediction = model.predict(window, z)
-    loss = F.mse_loss(prediction.float(), window[:, NEXT])
-    if args.part_motion:  # added
-        loss = loss + model.idm.forecast_loss(z)
-    return {"loss": loss}
+    prediction = model.predict(window, z).float()
+    target = window[:, -1 if args.predict_later else NEXT]
+    return {"loss": F.mse_loss(prediction, target) + added_loss(model, z, args)}
+
+
+def training_window(batch: Batch, args: Args) -> Tensor:
+    """The windows of `model_inputs`, which only added flags change. The IDM of --part-motion needs o_{t+1} in them."""
+    return with_target(model_inputs(batch, args), args.predict_later and not args.part_motion, args.keypoint_flow)
+
+
+def added_loss(model: LatentActionModel, z: Tensor, args: Args) -> Tensor | float:
+    """The terms of added flags. They are zero in the paper, and with every preset."""
+    return model.idm.forecast_loss(z) if args.part_motion else 0.0
 
 
 def world_model(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:

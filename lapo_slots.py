@@ -91,7 +91,7 @@ class MethodArgs:
     lam_epochs: float = 2
     """latent action model: passes over the train split"""
     lam_updates: int | None = None
-    """latent action model: updates, whatever --lam-epochs says; None: from that"""
+    """latent action model: updates; None: as many as --lam-epochs take"""
     lam_lr: float = 6e-4
     """latent action model: peak learning rate"""
     lam_clip: float = math.inf
@@ -99,7 +99,7 @@ class MethodArgs:
     policy_epochs: float = 2
     """latent policy: passes over the train split"""
     policy_updates: int | None = None
-    """latent policy: updates; None: from --policy-epochs"""
+    """latent policy: updates; None: as many as --policy-epochs take"""
     policy_lr: float = 4e-4
     """latent policy: peak learning rate"""
     policy_clip: float = math.inf

@@ -8,7 +8,7 @@
 The defaults are the paper's, for a GPU. --quick tries the same code in minutes. --laptop is our recipe for two cores,
 in laptop_recipe/; it also runs if there is neither a GPU nor a dataset. A task's missing data is made first.
 
-LAPO with the squared error summed inside the agent's mask, the mask as a fourth channel of every frame, and an IDM that
+LAPO with the squared error averaged over the agent's mask, the mask as a fourth channel of every frame, and an IDM that
 sees o_t and o_{t+k}, k uniform in {1..10} (k = 1 after training). What moves outside the mask leaves no gradient on z.
 
 The paper's NMSE on cheetah-run: 0.09 clean, 0.12 under distractors; 11.1 hours for all stages on an A100.
@@ -51,6 +51,7 @@ from laptop_recipe.progress import Progress
 from common.masks import dilate, occlusion, resize, unpack_masks
 from laptop_recipe.keypoint_flow import Keypoints, KeypointWarp
 from laptop_recipe.networks import FrameCodes, PatchDecoder, WarpModel, newest_frame, whole_window, with_target
+from laptop_recipe.overrides import build, fill_defaults
 from laptop_recipe.part_motion import PartMotion
 
 # --- end method ---
@@ -81,7 +82,7 @@ class MethodArgs:
     lam_epochs: float = 2
     """latent action model: passes over the train split"""
     lam_updates: int | None = None
-    """latent action model: updates, whatever --lam-epochs says; None: from that"""
+    """latent action model: updates; None: as many as --lam-epochs take"""
     lam_lr: float = 6e-4
     """latent action model: peak learning rate"""
     lam_clip: float = math.inf
@@ -89,7 +90,7 @@ class MethodArgs:
     policy_epochs: float = 2
     """latent policy: passes over the train split"""
     policy_updates: int | None = None
-    """latent policy: updates; None: from --policy-epochs"""
+    """latent policy: updates; None: as many as --policy-epochs take"""
     policy_lr: float = 4e-4
     """latent policy: peak learning rate"""
     policy_clip: float = math.inf
@@ -296,27 +297,29 @@ class LatentActionModel(nn.Module):
 
     def __init__(self, args: Args, size: int, action_dim: int) -> None:
         super().__init__()
-        self.args = args
+        self.args = fill_defaults(args, Args)
         self.channels = 4 if args.mask_channel else 3  # that the networks see
         self.decoder_offset = args.max_offset if args.predict_later else 1  # k of the z that action decoders read
         size = min(size, args.lam_size or size)
-        if args.keypoint_flow:
-            self.idm, self.idm_input = Keypoints(self.channels, args.idm_scale, args.latent_dim), whole_window
-        elif args.part_motion:
-            self.idm = PartMotion(self.channels, args.idm_scale, size, args.latent_dim, args.idm_mask)
-            self.idm_input = whole_window
-        elif args.frame_codes:  # --laptop
-            self.idm, self.idm_input = FrameCodes(self.channels, args, size, trunks=TRUNKS), whole_window
-        else:
+        if not (args.frame_codes or args.keypoint_flow or args.part_motion):
             self.idm = Encoder(2 * 3 * self.channels, args.idm_scale, size, args.latent_dim, args.encoder)
-            self.idm_input = both_stacks
-        sizes = args.fdm_scale, size // args.fdm_reduction, args.latent_dim
-        if args.warp:  # --laptop
-            self.fdm = KeypointWarp(*sizes) if args.keypoint_flow else WarpModel(*sizes)
-            self.fdm_input = partial(newest_frame, with_mask=bool(args.predict_mask))
         else:
+            self.idm = added_idm(args, self.channels, size)
+        sizes = args.fdm_scale, size // args.fdm_reduction, args.latent_dim
+        if not args.warp:
             self.fdm = ForwardModel(3 * self.channels, *sizes, 4 if args.predict_mask else 3, args.encoder)
-            self.fdm_input = partial(current_stack, channels=self.channels, reduction=args.fdm_reduction)
+        else:
+            self.fdm = KeypointWarp(*sizes) if args.keypoint_flow else WarpModel(*sizes)
+
+    def idm_input(self, window: Tensor) -> Tensor:
+        if self.args.frame_codes or self.args.keypoint_flow or self.args.part_motion:
+            return whole_window(window)
+        return both_stacks(window)
+
+    def fdm_input(self, window: Tensor) -> Tensor:
+        if self.args.warp:
+            return newest_frame(window, with_mask=bool(self.args.predict_mask))
+        return current_stack(window, self.channels, self.args.fdm_reduction)
 
     def infer(self, window: Tensor) -> Tensor:
         """The latent action (B, d_z) between the current stack and the one that ends k frames later."""
@@ -329,6 +332,15 @@ class LatentActionModel(nn.Module):
     def predict(self, window: Tensor, z: Tensor) -> Tensor:
         """The next frame (B, 3, H, W) after the current stack; with --predict-mask its mask too, (B, 4, H, W)."""
         return F.interpolate(self.fdm(self.fdm_input(window), z), window.shape[-1])
+
+
+def added_idm(args: Args, channels: int, size: int) -> nn.Module:
+    """Not the paper's: the IDM of --laptop, or one of its two options."""
+    if args.keypoint_flow:
+        return Keypoints(channels, args.idm_scale, args.latent_dim)
+    if args.part_motion:
+        return PartMotion(channels, args.idm_scale, size, args.latent_dim, args.idm_mask)
+    return build(FrameCodes, channels, args, size, trunks=TRUNKS)
 
 
 # --- end method ---
@@ -368,19 +380,29 @@ def masked_error(prediction: Tensor, target: Tensor, mask: Tensor, norm: str) ->
 
 def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
     """Equation 3: |M_{t+1} (FDM(o_t, z) - o_{t+1})|^2 / |M_{t+1}|, where z = IDM(o_t, o_{t+k})."""
-    # `with_target` changes nothing in the paper. The IDM of --part-motion needs o_{t+1} before it is replaced.
-    window = with_target(model_inputs(batch, args), args.predict_later and not args.part_motion, args.keypoint_flow)
+    window = training_window(batch, args)
     z = model.infer(window)
-    window = with_target(window, args.part_motion)
-    prediction, predicted_mask = model.predict(window, z).float().tensor_split([3], dim=1)
-    target, mask = window[:, NEXT].split([3, 1], dim=1)
-    loss = masked_error(prediction, target, mask, args.mask_norm) if args.loss_mask else F.mse_loss(prediction, target)
-    if args.predict_mask:  # added: cross-entropy; the predicted mask is in [-1/2, 1/2], as colors are
-        likelihood = torch.where(mask > 0.5, 0.5 + predicted_mask, 0.5 - predicted_mask)
-        loss = loss - args.predict_mask * likelihood.clamp(min=1e-6).log().mean()
-    if args.part_motion:  # added
+    prediction = model.predict(window, z).float()
+    target, mask = window[:, -1 if args.predict_later else NEXT].split([3, 1], dim=1)
+    colors = prediction[:, :3]
+    loss = masked_error(colors, target, mask, args.mask_norm) if args.loss_mask else F.mse_loss(colors, target)
+    return {"loss": loss + added_loss(model, z, prediction, mask, args), "empty_masks": 1 - mask.amax((1, 2, 3)).mean()}
+
+
+def training_window(batch: Batch, args: Args) -> Tensor:
+    """The windows of `model_inputs`, which only added flags change. The IDM of --part-motion needs o_{t+1} in them."""
+    return with_target(model_inputs(batch, args), args.predict_later and not args.part_motion, args.keypoint_flow)
+
+
+def added_loss(model: LatentActionModel, z: Tensor, prediction: Tensor, mask: Tensor, args: Args) -> Tensor | float:
+    """The terms of added flags. They are zero in the paper, and with every preset."""
+    loss = 0.0
+    if args.predict_mask:  # cross-entropy; the predicted mask is in [-1/2, 1/2], as colors are
+        likelihood = torch.where(mask > 0.5, 0.5 + prediction[:, 3:], 0.5 - prediction[:, 3:])
+        loss = -args.predict_mask * likelihood.clamp(min=1e-6).log().mean()
+    if args.part_motion:
         loss = loss + model.idm.forecast_loss(z)
-    return {"loss": loss, "empty_masks": 1 - mask.amax((1, 2, 3)).mean()}
+    return loss
 
 
 def world_model(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:

@@ -6,8 +6,9 @@ import dataclasses
 import functools
 import importlib
 import inspect
+import sys
 from collections.abc import Callable
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
 from laptop_recipe import cloning, flags
@@ -49,12 +50,18 @@ def clip_flags(args: Any) -> tuple[int, int]:
     return args.clip_steps, args.policy_shift
 
 
-@functools.cache
 def __getattr__(name: str) -> Any:
-    """A script's stage of --decode-first, by a name such as masklam.clone_actions."""
-    script, _, stage = name.rpartition(".")
+    """What was part of a script, by a name such as masklam.clone_actions or masklam.LAPTOP."""
+    script, _, part = name.rpartition(".")
     if not script:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    if part.isupper():  # the script gets a table of its own, so that an edit of it changes no other script
+        return vars(importlib.import_module(script)).setdefault(part, dict(getattr(flags, part)))
+    return stage_of(script, part)
+
+
+@functools.cache
+def stage_of(script: str, stage: str) -> Callable[..., Any]:
     stages = importlib.import_module(script).laptop_stages
 
     @functools.wraps(getattr(stages(), stage))
@@ -63,3 +70,15 @@ def __getattr__(name: str) -> Any:
         return getattr(type(stages()), stage)(stages(), *positional, **keywords)
 
     return call
+
+
+class Forwarding(ModuleType):
+    """What a program replaces in this module is also replaced where the recipe reads it."""
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name in vars(self) and not name.startswith("_") and vars(self)[name] is vars(cloning).get(name):
+            setattr(cloning, name, value)
+        super().__setattr__(name, value)
+
+
+sys.modules[__name__].__class__ = Forwarding

@@ -153,6 +153,10 @@ MOVED = {
     "importers.videos:beside": "compat.retired",
     "importers.videos:find_companion": "importers.readers.companions",
     "laom_labels:CodeHead": "laptop_recipe.networks",
+    "laptop_recipe.laof_networks:TRUNKS": "laptop_recipe.blocks",
+    "laptop_recipe.networks:TRUNKS": "laptop_recipe.blocks",
+    "laptop_recipe.policy:ActionDecoder": "laptop_recipe.blocks",
+    "laptop_recipe.policy:TRUNKS": "laptop_recipe.blocks",
     "linear_lam:Encoder": "lapo",
     "linear_lam:Impala": "lapo",
     "linear_lam:LATER": "lapo",
@@ -183,6 +187,6 @@ MOVED = {
     "trained.control:history_of": "compat.retired",
 }
 for script in ("lapo", "masklam", "laom_labels", "laof", "lapo_slots"):
-    MOVED.update({f"{script}:{name}": "laptop_recipe.flags" for name in ("LAPTOP", "LAPTOP_DCS", "LAPTOP_DMW")})
-    MOVED.update({f"{script}:{name}": f"compat.laptop:{script}.{name}" for name in ("decode_videos", "clone_actions")})
+    for name in ("LAPTOP", "LAPTOP_DCS", "LAPTOP_DMW", "decode_videos", "clone_actions"):
+        MOVED[f"{script}:{name}"] = f"compat.laptop:{script}.{name}"
     MOVED[f"{script}:Foreground"] = "laptop_recipe.foreground"

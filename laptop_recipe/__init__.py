@@ -8,6 +8,7 @@ cloning.py        the batches of these stages
 foreground.py     the policy's input with --policy-mask
 frame_cache.py    a frozen network's outputs, computed once for LAOF and LAPO-Slots
 blocks.py         the paper's building blocks, for callers that have none
+overrides.py      how a program's own subclasses and tables reach these networks
 edits.py          what a run says about its networks, and about edits that it does not use
 probes.py         when a run probes its latent actions, and on recordings each action column
 progress.py       how a training loop resumes, logs and saves

@@ -9,7 +9,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from laptop_recipe.blocks import TRUNKS
+from laptop_recipe.overrides import script_part
 
 CURRENT, NEXT, LATER = slice(0, 3), 3, slice(-3, None)  # of a window, as in the scripts
 SEEN = (0, 2, -3, -1)  # by --keypoint-flow: the frames t-2, t, t+k-2 and t+k
@@ -100,8 +100,15 @@ class FrameCodes(nn.Sequential):
     """The IDM of --frame-codes: windows (B, F, in_channels, H, W) to z (B, d_z)."""
 
     def __init__(
-        self, in_channels: int, args: Any, size: int, code_dim: int = 32, hidden_dim: int = 256, trunks: dict = TRUNKS
+        self,
+        in_channels: int,
+        args: Any,
+        size: int,
+        code_dim: int = 32,
+        hidden_dim: int = 256,
+        trunks: dict | None = None,
     ) -> None:
+        trunks = trunks or script_part(args, "TRUNKS")
         trunk, *head = frame_encoder(trunks[args.encoder](in_channels, args.idm_scale), args.idm_scale, size, code_dim)
         super().__init__(trunk, nn.Sequential(*head), code_mlp(6 * code_dim, hidden_dim, args.latent_dim))
 
@@ -122,8 +129,9 @@ class CodeHead(nn.Sequential):
         return super().forward(torch.cat([z, codes], dim=1))
 
 
-def code_networks(args: Any, size: int, code_dim: int = 32, trunks: dict = TRUNKS) -> tuple[nn.Module, ...]:
+def code_networks(args: Any, size: int, code_dim: int = 32, trunks: dict | None = None) -> tuple[nn.Module, ...]:
     """LAOM's encoder, action head and observation head with --frame-codes. The first two are MaskLAM's IDM."""
+    trunks = trunks or script_part(args, "TRUNKS")
     encoder = frame_encoder(trunks[args.encoder](3, args.idm_scale), args.idm_scale, size, code_dim)
     action = code_mlp(6 * code_dim, args.head_dim, args.latent_dim)
     hidden = nn.Linear(args.latent_dim + 3 * code_dim, args.head_dim)

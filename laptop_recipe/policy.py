@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
@@ -18,10 +17,10 @@ from common.data import Batch, Batches, Dataset, normalise
 from common.device import get_device
 from common.run import Run
 from laptop_recipe import cloning
-from laptop_recipe.blocks import TRUNKS, ActionDecoder
 from laptop_recipe.cloning import Latents
 from laptop_recipe.edits import print_networks
 from laptop_recipe.foreground import Foreground
+from laptop_recipe.overrides import build, script_part
 
 STAGES = ("decode_videos", "clone_actions")
 
@@ -39,10 +38,12 @@ class HistoryPolicy(nn.Module):
         action_dim: int,
         code_dim: int = 64,
         hidden_dim: int = 256,
-        trunks: dict = TRUNKS,
-        decoder: type = ActionDecoder,
+        trunks: dict | None = None,
+        decoder: type | None = None,
     ) -> None:
         super().__init__()
+        trunks = trunks or script_part(args, "TRUNKS")
+        decoder = decoder or script_part(args, "ActionDecoder")
         self.box, self.history = box, args.history
         self.foreground = Foreground() if args.policy_mask else None
         trunk = trunks[args.encoder](4 if self.foreground else 3, args.policy_scale)
@@ -89,9 +90,7 @@ class DecodeFirst:
         vars(self).update({name: stage for name, stage in (self.script or {}).items() if name in STAGES})
 
     def policy(self, args: Any, box: list[int], action_dim: int) -> HistoryPolicy:
-        if "trunks" not in inspect.signature(self.policy_class).parameters:  # a user's class may choose its own
-            return self.policy_class(args, box, action_dim)
-        return self.policy_class(args, box, action_dim, trunks=self.trunks, decoder=self.decoder_class)
+        return build(self.policy_class, args, box, action_dim, trunks=self.trunks, decoder=self.decoder_class)
 
     def run(self, run: Run, args: Any, model: nn.Module, encode: Callable, fields: list[str], *splits: Dataset) -> None:
         """Both stages for each label budget that is left, on the train and the test split."""

@@ -224,3 +224,12 @@ def test_flags_are_still_there(release):
     for command, flags in released.items():
         assert "--data-dir" in flags or command.startswith("benchmarks.")
         assert set(flags) <= set(today[MOVED.get(command, command)]), command
+
+
+@pytest.mark.slow
+def test_programs_with_own_subclasses_tables_and_pickles(tmp_path):
+    for checkout in (old_versions.export("a304826", tmp_path / "released"), ROOT):
+        environment = os.environ | {"PYTHONPATH": str(checkout)}
+        subprocess.run(
+            [sys.executable, ROOT / "tests/helpers/old_programs.py"], cwd=tmp_path, env=environment, check=True
+        )

@@ -44,7 +44,7 @@ def first_day(out, labelled=range(8)):
 def seeds_of_other_code(out):
     """The loss is edited between two seeds."""
     first_day(out)
-    line = "target, mask = window[:, NEXT].split([3, 1], dim=1)"
+    line = "target, mask = window[:, -1 if args.predict_later else NEXT].split([3, 1], dim=1)"
     write_script(out / "mine.py")
     write_script(out / "edited/mine.py", (line, f"{line}\n    mask = 1 - mask"))
 

@@ -19,7 +19,7 @@ import masklam
 from benchmarks.records import FORMER_LAM, with_former_preset
 from common import evaluation
 from common.cli import UserError, read_json, write_json
-from laptop_recipe import flags, progress
+from laptop_recipe import progress
 
 ENVS = ("cheetah-run", "walker-run", "push")
 CHEETAH = read_json(ROOT / "pretrained/masklam-cheetah/args.json")  # of the recorded `make cheetah`
@@ -60,7 +60,7 @@ def test_on_a_gpu_only_the_papers_networks_compile_unasked():
 
 
 def test_a_programs_value_in_a_table_overrules_the_revision():
-    with mock.patch.dict(flags.LAPTOP, decoder_updates=5):
+    with mock.patch.dict(masklam.LAPTOP, decoder_updates=5):
         assert masklam.defaults("cheetah-run", False, True).decoder_updates == 5
 
 
