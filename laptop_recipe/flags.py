@@ -109,7 +109,7 @@ WARP_SUITES = {  # only in copies of the scripts up to 0.29.1
 # Users' copies of a script read the tables above, so their values stay. Today's scripts pass these changes to `preset`.
 REVISION: dict[str, dict[str, Any]] = {
     "all": {"compile": False},  # compiling would take longer than these small networks train
-    "dcs": {"num_labels": (4000,), "decoder_updates": 4000, "eval_envs": 4},
+    "dcs": {"num_labels": (4000,), "decoder_updates": 4000, "policy_updates": 7000, "eval_envs": 4},
     "dmw": {"decoder_updates": 4000},
 }
 UNEDITED = copy.deepcopy({"LAPTOP": LAPTOP, "LAPTOP_DCS": LAPTOP_DCS, "LAPTOP_DMW": LAPTOP_DMW})
