@@ -6,7 +6,7 @@
     python laof.py --env cheetah-run
 
 The defaults are the paper's, for a GPU. --quick tries the same code in minutes. --laptop is our recipe for two cores,
-in laptop_recipe/; it also runs if there is neither a GPU nor a dataset. A task's missing data is made first.
+in laptop_recipe/; it also runs if there is neither a large GPU nor a dataset. A task's missing data is made first.
 
 LAPO with a U-Net as world model, and a second U-Net that gets z alone and predicts the flow from o_t to o_{t+1} inside
 the agent's mask M_{t+1}. A frozen RAFT computes that flow in every update, unless it is cached.

@@ -6,7 +6,7 @@
     python laom_labels.py --env cheetah-run --policy-scale 32
 
 The defaults are the paper's, for a GPU. --quick tries the same code in minutes. --laptop is our recipe for two cores,
-in laptop_recipe/; it also runs if there is neither a GPU nor a dataset. A task's missing data is made first.
+in laptop_recipe/; it also runs if there is neither a large GPU nor a dataset. A task's missing data is made first.
 
 One encoder embeds augmented stacks of three frames. The action head infers z from those at t and t+k; the observation
 head predicts the one at t+1, as a moving average of the encoder embeds it; a linear head on z learns true actions.

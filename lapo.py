@@ -6,7 +6,7 @@
     python lapo.py --env cheetah-run
 
 The defaults are the paper's, for a GPU. --quick tries the same code in minutes. --laptop is our recipe for two cores,
-in laptop_recipe/; it also runs if there is neither a GPU nor a dataset. A task's missing data is made first.
+in laptop_recipe/; it also runs if there is neither a large GPU nor a dataset. A task's missing data is made first.
 
 An inverse model (IDM) infers z_t from o_t and o_{t+1}; a forward model (FDM) predicts o_{t+1} from o_t and z_t.
 Every pixel counts in the loss, so under distractors z_t also encodes what the agent did not do. No quantiser.

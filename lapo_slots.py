@@ -6,7 +6,7 @@
     python lapo_slots.py --env cheetah-run
 
 The defaults are the paper's, for a GPU. --quick tries the same code in minutes. --laptop is our recipe for two cores,
-in laptop_recipe/; it also runs if there is neither a GPU nor a dataset. A task's missing data is made first.
+in laptop_recipe/; it also runs if there is neither a large GPU nor a dataset. A task's missing data is made first.
 
 First VideoSAUR (arXiv 2306.04829) is trained: slots compete for the patch features of a frozen DINOv2. The one that
 tells most about a few true actions is chosen. IDM and FDM see nothing else, at t and at t+10.

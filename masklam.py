@@ -6,7 +6,7 @@
     python masklam.py --env cheetah-run --mask-source sam
 
 The defaults are the paper's, for a GPU. --quick tries the same code in minutes. --laptop is our recipe for two cores,
-in laptop_recipe/; it also runs if there is neither a GPU nor a dataset. A task's missing data is made first.
+in laptop_recipe/; it also runs if there is neither a large GPU nor a dataset. A task's missing data is made first.
 
 LAPO with the squared error averaged over the agent's mask, the mask as a fourth channel of every frame, and an IDM that
 sees o_t and o_{t+k}, k uniform in {1..10} (k = 1 after training). What moves outside the mask leaves no gradient on z.
