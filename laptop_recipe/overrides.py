@@ -12,10 +12,9 @@ from laptop_recipe import blocks
 
 
 def build(network: Callable[..., Any], *arguments: Any, **parts: Any) -> Any:
-    """Calls a constructor with those of a script's `parts` that it takes. A user's subclass may take none."""
+    """Calls a constructor with those of a script's `parts` that it names. A user's subclass may name none."""
     accepted = inspect.signature(network).parameters
-    takes_any = any(parameter.kind is parameter.VAR_KEYWORD for parameter in accepted.values())
-    return network(*arguments, **{name: part for name, part in parts.items() if takes_any or name in accepted})
+    return network(*arguments, **{name: part for name, part in parts.items() if name in accepted})
 
 
 def script_part(args: Any, name: str) -> Any:
