@@ -30,7 +30,7 @@ CASES += [("linear_lam", preset, "") for preset in ("paper", "quick")]
 CASES += [("keypoint_policy", preset, "--actions true") for preset in ("paper", "quick")]
 OTHER_FLAGS = [
     ("masklam", "laptop", "--no-warp --predict-mask 1 --fdm-reduction 2 --latent-tanh --mask-norm batch"),
-    ("masklam", "laptop", "--no-idm-mask --stages lam"),
+    ("masklam", "laptop", "--idm-mask --stages lam"),
     ("masklam", "laptop", "--keypoint-flow --stages lam"),
     ("masklam", "laptop", "--part-motion --stages lam"),
     ("lapo_slots", "paper", "--cache-gb 0"),

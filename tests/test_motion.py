@@ -77,7 +77,7 @@ def test_masklam_without_masks_is_still_lapo(warp, frame_codes):
 
 @pytest.mark.parametrize("frame_codes", [True, False])
 def test_idm_mask_hides_the_background_from_the_idm_alone(frame_codes):
-    _, args, model = build("masklam", frame_codes=frame_codes)
+    _, args, model = build("masklam", frame_codes=frame_codes, idm_mask=True)
     window = masklam.model_inputs(moving([(2, 0), (0, 2)]), args)
     other = window.clone()
     other[:, :, :3, :8] = 0.3  # above the mask

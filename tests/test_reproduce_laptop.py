@@ -104,7 +104,7 @@ def test_slurm_is_asked_for_no_gpu(tmp_path, monkeypatch):
     folders = {"data_dir": tmp_path / "data", "runs_dir": tmp_path / "runs"}
     reproduce.main(Args("occlusion", ["cheetah-run"], laptop=True, slurm=[], **folders), [])
     data, runs = (tmp_path / "options").read_text().splitlines()
-    assert "gpu" not in (data + runs).replace(str(tmp_path), "") and "--array=0-5" in runs and "afterok:1" in runs
+    assert "gpu" not in (data + runs).replace(str(tmp_path), "") and "--array=0-4" in runs and "afterok:1" in runs
 
 
 @pytest.mark.slow

@@ -45,6 +45,7 @@ def test_the_whole_plan_gives_every_claim_a_figure_on_all_its_tasks(tmp_path, mo
     for suite in overnight.BUDGETS:
         monkeypatch.setitem(overnight.BUDGETS, suite, (10, 20, 30))
     for name, command in overnight.TUNED.items():
+        command = re.sub(r" --(latent-dim|batch-size) \d+", "", command)  # defaults, which TINY replaces
         monkeypatch.setitem(overnight.TUNED, name, command.replace("--lam-updates 800", "--lam-updates 3"))
     reproduce.main(reproduce.Args("all", laptop=True, dry_run=True, backgrounds="synthetic"), [])
     planned = 0

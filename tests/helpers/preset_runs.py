@@ -24,8 +24,6 @@ def run(script, preset, task, flags="", updates=2, sizes=NARROW):
     changes = {name: value for name, value in (SHORT | sizes).items() if name in vars(default)}
     changes |= {name: updates for name in vars(default) if name.endswith("_updates")}
     changes |= {name: 8 for name in ("policy_batch_size", "flow_transitions") if vars(default).get(name)}
-    if preset == "laptop" and "idm_mask" in vars(default):  # as in the releases that these runs are compared with
-        changes["idm_mask"] = True
     default = dataclasses.replace(default, env="planted", **changes)
     with mock.patch("common.run.require_preset"):  # earlier releases refuse another task's preset
         module.main(tyro.cli(module.Args, default=default, args=flags.split()))

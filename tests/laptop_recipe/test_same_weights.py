@@ -13,6 +13,7 @@ import pytest
 import torch
 from preset_runs import METHODS, PRESETS
 
+import masklam
 from common import pictures
 from trained.control import Controller
 
@@ -43,6 +44,7 @@ def released(tmp_path_factory, folder):
 def workspace(released, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(pictures, "frame_rows", lambda *args: None)
+    monkeypatch.setitem(masklam.LAPTOP_LAM, "idm_mask", True)  # the default of a304826
     for name in ("data", "raft.pth"):
         Path(name).symlink_to(released / name)
 
