@@ -110,3 +110,17 @@ def test_a_long_stage_says_its_time_without_that_of_compiling(monkeypatch, capsy
         clock.monotonic.return_value = 500 + 0.3 * step
         stage.log_and_save(step, {"loss": torch.ones(())})
     assert capsys.readouterr().out == "lam: 10,000 updates, about 49 minutes left at this speed\n"
+
+
+def test_the_manual_has_the_recorded_results_of_the_plain_command():
+    for run in read_json(ROOT / "benchmarks/results/default_cpu.json")["runs"]:
+        script, env = re.fullmatch(
+            r"python (\S+) --env (\S+) --mask-source sam --capture-video", run["command"]
+        ).groups()
+        data = make_dataset.settings_of(make_dataset.defaults(env, False, True))
+        assert all(data[name] == run["data"][name] for name in data.keys() & run["data"].keys())
+        (labels,) = masklam.defaults(env, False, True).num_labels
+        policy = run[f"policy-{labels}"]
+        score = 100 * policy["success_rate"] if env == "push" else policy["return"]
+        errors = " | ".join(f"{run[name]['nmse']:.3f}" for name in ("trained", "untrained", f"decoder-{labels}"))
+        assert f"| {env} | `{script}` | {errors} | {score:.0f} (" in (ROOT / "docs/results.md").read_text()

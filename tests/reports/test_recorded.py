@@ -156,7 +156,7 @@ def test_the_benchmarks_tables_are_its_record():
     assert {row.pop(3) for row in compared} == {"seeds", "3", ""}  # the manual says that once, above the table
     assert {row.pop(-2) for row in compared} == {"without future", "1.00", ""}  # and this too
     expected = compared + all_tasks
-    assert cells((ROOT / "docs/results.md").read_text())[: len(expected)] == expected
+    assert cells((ROOT / "docs/results.md").read_text().partition("## The benchmark")[2])[: len(expected)] == expected
     means = pd.DataFrame(runs).groupby(["env", "row"]).mean(numeric_only=True)
     _, *rows = cells((ROOT / "README.md").read_text())
     assert {row[1] for row in rows} == set(protocol.TASKS)
