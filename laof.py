@@ -139,6 +139,8 @@ class MethodArgs:
     """the latent action model sees larger frames averaged down to so many pixels, a multiple of 8"""
     lam_weight_decay: float | None = field(default=None, kw_only=True)
     """latent action model: weight decay; None: --weight-decay"""
+    gaussian_idm: bool = field(default=False, kw_only=True)  # DCS turns it on; stored arguments that lack it do not
+    """the IDM has a hidden layer and samples z in training, instead of a linear head; --frame-codes replaces both"""
 
     def __post_init__(self) -> None:
         flags.check_networks(self.lam_size, self.frame_codes, self.batch_size)
@@ -162,6 +164,7 @@ class Args(flags.LaptopFlags, flags.RunFlags, MethodArgs):
 # --- method: defaults ---
 # Changes to the defaults above: on the Distracting Control Suite (DCS) and Meta-World (DMW), and with each preset.
 DCS: dict[str, Any] = {"lam_lr": 3e-4, "lam_clip": 2.0, "policy_lr": 2e-4, "decoder_clip": 2.0}
+DCS |= {"gaussian_idm": True}
 DMW = DCS | {"batch_size": 128, "lam_epochs": 4, "lam_lr": 1.5e-4, "policy_epochs": 4, "policy_lr": 1e-4}
 QUICK = {"idm_scale": 1, "world_model_width": 8, "policy_scale": 1, "batch_size": 32, "lam_updates": 640}
 QUICK |= {"policy_updates": 300, "policy_lr": 1e-3, "decoder_updates": 2000, "num_labels": (5000,), "probe_size": 1000}
@@ -171,6 +174,7 @@ QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = {"warp": True, "frame_codes": True, "lam_size": 64, "idm_scale": 1, "world_model_width": 8}
 LAPTOP_LAM |= {"raft": "small", "raft_iterations": 2, "flow_transitions": 4000, "flow_scale": 0.001}
 LAPTOP_LAM |= {"flow_weight": 100.0, "batch_size": 48, "lam_updates": 1300, "lam_lr": 6e-3, "lam_weight_decay": 0.5}
+LAPTOP_LAM |= {"gaussian_idm": False}
 LAPTOP_SUITES: dict[str, Any] = {"dcs": {}, "dmw": {}}
 GPU_GIB = {"dcs": 7, "dmw": 7}  # estimated memory of the defaults; a smaller GPU runs --laptop
 
@@ -322,6 +326,20 @@ class UNet(nn.Module):
         return torch.tanh(self.head(torch.cat([x, *image], dim=1)).float()) / 2  # in bfloat16 it would be 1 too soon
 
 
+class GaussianHead(nn.Linear):
+    """Maps features to the mean and log variance of z (B, d_z). Training samples z, and evaluation takes the mean.
+
+    The loss has no KL term, since the authors' code gives it a weight of zero.
+    """
+
+    def __init__(self, in_dim: int, latent_dim: int) -> None:
+        super().__init__(in_dim, 2 * latent_dim)
+
+    def forward(self, features: Tensor) -> Tensor:
+        mean, log_variance = super().forward(features).chunk(2, dim=1)
+        return mean + (log_variance / 2).exp() * torch.randn_like(mean) if self.training else mean
+
+
 class LatentActionModel(nn.Module):
     """IDM, world model and flow decoder on windows of frames (B, F, 3, H, W)."""
 
@@ -332,6 +350,9 @@ class LatentActionModel(nn.Module):
         size = min(size, args.lam_size or size)
         if args.frame_codes:
             self.idm = build(FrameCodes, args, size, trunks=TRUNKS)
+        elif getattr(args, "gaussian_idm", False):
+            encoder = Encoder(2 * 3, args.idm_scale, size, 256, args.encoder)
+            self.idm = nn.Sequential(encoder, nn.ReLU(), GaussianHead(256, args.latent_dim))
         else:
             self.idm = Encoder(2 * 3, args.idm_scale, size, args.latent_dim, args.encoder)
         shape = args.world_model_width, size, args.latent_dim

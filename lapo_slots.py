@@ -167,6 +167,8 @@ class MethodArgs:
     """give each feature a mean of 0 and a variance of 1 over the patches of a frame"""
     latent_gelu: bool = field(default=False, kw_only=True)
     """z ends in LayerNorm and GELU, as with MaskLAM's --frame-codes: a linear probe reads more from a wide one"""
+    gelu_mlp: bool = field(default=False, kw_only=True)  # DCS turns it on; stored arguments that lack it do not
+    """IDM and FDM have GELU, also on their inputs, and no normalization; --no-gelu-mlp: ReLU and LayerNorm"""
     # --- end method ---
     probe_size: int = 10_000
     """transitions of each split for the NMSE during stage 1; before and after ten times as many, which lowers it"""
@@ -184,7 +186,7 @@ class Args(flags.LaptopFlags, flags.RunFlags, MethodArgs):
 # --- method: defaults ---
 # Changes to the defaults above: on the Distracting Control Suite (DCS) and Meta-World (DMW), and with each preset.
 DCS: dict[str, Any] = {"batch_size": 256, "lam_epochs": 1, "lam_lr": 3e-4, "policy_epochs": 1, "policy_lr": 3e-4}
-DCS |= {"lam_clip": 1.0, "policy_clip": 1.0, "decoder_clip": math.inf}
+DCS |= {"lam_clip": 1.0, "policy_clip": 1.0, "decoder_clip": math.inf, "gelu_mlp": True}
 DMW = DCS | {"batch_size": 128, "lam_epochs": 4, "lam_lr": 1.5e-4, "policy_epochs": 4, "policy_lr": 1.5e-4}
 DMW |= {"num_slots": 3}
 QUICK = {"dino_model": "vit_small_patch14_dinov2.lvd142m", "dino_image_size": 112, "slot_dim": 64}
@@ -196,6 +198,7 @@ QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = {name: value for name, value in QUICK.items() if name.startswith(("dino", "slot", "renderer", "lam_"))}
 LAPTOP_LAM |= {"dino_blocks": 1, "standardize_features": True, "num_slots": 4, "renderer_dim": 128}
 LAPTOP_LAM |= {"slots_updates": 1500, "slots_lr": 2e-3, "slots_clip": math.inf, "lam_lr": 1e-3, "latent_gelu": True}
+LAPTOP_LAM |= {"gelu_mlp": False}
 LAPTOP_SUITES = {  # no more labels than the decoder gets; room for the features of 50,000 frames
     "dcs": {"lam_labels": 4000, "cache_gb": 5.0},
     "dmw": {"lam_labels": 2000},
@@ -460,6 +463,17 @@ class ResidualMLP(nn.Module):
         return self.last(x)
 
 
+class GeluMLP(ResidualMLP):
+    """The MLP of the authors' code: it applies GELU to its input, and its blocks are x + W GELU(W x)."""
+
+    def __init__(self, in_dim: int, dim: int, blocks: int, out_dim: int) -> None:
+        super().__init__(in_dim, dim, 0, out_dim)
+        self.blocks.extend(nn.Sequential(nn.Linear(dim, dim), nn.GELU(), nn.Linear(dim, dim)) for _ in range(blocks))
+
+    def forward(self, x: Tensor) -> Tensor:
+        return super().forward(F.gelu(x))
+
+
 class LatentActionModel(nn.Module):
     """IDM and FDM on the first slot of two frames, t and t+k."""
 
@@ -467,10 +481,11 @@ class LatentActionModel(nn.Module):
         super().__init__()
         self.dino = Dino(args)
         self.slots = VideoSaur(args, self.dino.patches, self.dino.dim)
-        self.idm = ResidualMLP(2 * args.slot_dim, args.lam_dim, args.lam_blocks, args.latent_dim)
+        mlp = GeluMLP if getattr(args, "gelu_mlp", False) else ResidualMLP
+        self.idm = mlp(2 * args.slot_dim, args.lam_dim, args.lam_blocks, args.latent_dim)
         if args.latent_gelu:
             self.idm = nn.Sequential(self.idm, nn.LayerNorm(args.latent_dim, elementwise_affine=False), nn.GELU())
-        self.fdm = ResidualMLP(args.slot_dim + args.latent_dim, args.lam_dim, args.lam_blocks, args.slot_dim)
+        self.fdm = mlp(args.slot_dim + args.latent_dim, args.lam_dim, args.lam_blocks, args.slot_dim)
 
     def apply(self, function: Callable[[nn.Module], None]) -> LatentActionModel:
         """For `main`, which initialises the networks: the slots are trained by then."""

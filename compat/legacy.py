@@ -287,6 +287,9 @@ def translate_args(old: Json) -> Json:
     if old["script"] == "lapo_slots":
         values["dino_antialias"] = True  # its slots were trained on timm's resized position embeddings
         values["slots_batch_size"] = None  # and on batches of --batch-size, also with --quick
+        values["gelu_mlp"] = False
+    if old["script"] == "laof":
+        values["gaussian_idm"] = False
     if values.get("input_mask") and commit_of(old) == "89433e0":  # not today's ablation, which masks the target too
         values["input_only_mask"] = values.pop("input_mask")
     if seconds := values.pop("max_offset_seconds", None):

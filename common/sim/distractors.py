@@ -44,7 +44,7 @@ class DistractorConfig:
     color_scale: float = 0.1
     """difficulty of the colour walk, 0 switches it off"""
     fit: Literal["crop", "squash"] = "crop"
-    """how clips become square: their middle, or other proportions, as in the data that the paper's authors published"""
+    """crop shows the middle of a clip; squash shows it as the authors' data do: stretched, and mirrored on a skybox"""
 
 
 # --- background clips ---
@@ -69,8 +69,9 @@ class Clip:
 def load_clips(config: DistractorConfig, task: Task, split: str, image_size: int) -> list[Clip]:
     """The clips of a split, square and at the size that is rendered; a process makes and decodes them once.
 
-    On the Control Suite a frame covers one skybox face (`FACE_SCALE` times the image size) and is mirrored, because the
-    face is seen from the inside; on Meta-World it covers the image. UserError if there are fewer than asked for.
+    On the Control Suite a frame covers one skybox face (`FACE_SCALE` times the image size). The face is seen from the
+    inside, so a cropped frame is mirrored to look right, which the authors' squashed ones are not. On Meta-World a
+    frame covers the image. Raises UserError if there are fewer clips than asked for.
     """
     on_skybox = task.suite == "dcs"
     size = round(FACE_SCALE * image_size) if on_skybox else image_size
@@ -85,7 +86,7 @@ def load_clips(config: DistractorConfig, task: Task, split: str, image_size: int
         raise UserError(
             f"--backgrounds {config.backgrounds} has {len(loads)} clips for the {split} split; lower --num-videos"
         )
-    clips = [Clip(name, load, mirror=on_skybox) for name, load in loads.items()]
+    clips = [Clip(name, load, mirror=on_skybox and config.fit != "squash") for name, load in loads.items()]
     usual = DCS_NUM_VIDEOS if on_skybox else 0
     return clips[: (usual if config.num_videos is None else config.num_videos) or None]
 

@@ -96,7 +96,7 @@ def test_rollouts_look_like_the_data(published: Path, imported: Path, task: str,
     shown = env.clips[0].frames[0]
     with Image.open(davis / "JPEGImages/480p" / env.clips[0].name / "00000.jpg") as image:
         expected = np.asarray(image.resize(shown.shape[:2], Image.Resampling.BICUBIC))
-    assert np.array_equal(shown, expected[:, ::-1] if task == "cheetah-run" else expected)
+    assert np.array_equal(shown, expected)  # the authors do not mirror the skybox's texture
     assert env.distractors.camera_scale == env.distractors.color_scale == 0
     run(imported, task, "--from", (published / SUBSETS[task]).parent, "--strength", 0.1)
     assert Dataset(imported, task, "test").meta["color_scale"] == 0.1
