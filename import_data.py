@@ -24,11 +24,12 @@ from typing import Any
 import tyro
 
 from common.arguments import convert_paths
-from common.cli import UserError, keep_settings, start_script
+from common.cli import UserError, keep_settings, refuse_pointer, start_script
 from common.tasks import TASKS
 from compat import legacy
 from extras.action_columns import Column
 from importers.dataset import adding, content, identity, resume, write_dataset
+from importers.files import left_out
 from importers.readers import second_camera
 from importers.readers.arrays import Arrays, Hdf5, read_arrays
 from importers.readers.authors import (
@@ -73,10 +74,13 @@ def make(
 
     fixed, held: the action columns of the dataset that they will be added to, and its recordings or their names.
     """
-    recordings = read(args)
-    if not recordings:
-        chosen = f" in --episodes {args.episodes}" if args.episodes else ""
-        raise UserError(f"{args.folder} has no readable episode{chosen}")
+    with left_out.together():
+        recordings = read(args)
+        if not recordings:
+            for path in filter(Path.is_file, [Path(args.folder), *sorted(Path(args.folder).rglob("*.*"))]):
+                refuse_pointer(path)
+            chosen = f" in --episodes {args.episodes}" if args.episodes else ""
+            raise UserError(f"{args.folder} has no readable episode{chosen}")
     if isinstance(held, identity.Held):
         recordings = identity.without_held(recordings, held, args)
     else:

@@ -53,7 +53,7 @@ from pathlib import Path
 
 from torchvision.models import optical_flow
 
-from common.cli import UserError
+from common.cli import UserError, refuse_pointer
 from common.masks import resize, unpack_masks
 from laptop_recipe.frame_cache import share_frames
 from laptop_recipe.laof_networks import FlowMLP, FrameCodes, WarpModel
@@ -374,6 +374,7 @@ def load_raft(args: Args) -> nn.Module:
         else:
             raft.load_state_dict(weights.get_state_dict(progress=True))
     except Exception as error:  # no network, no such file, a damaged one, or the other RAFT
+        refuse_pointer(args.raft_checkpoint)
         raise UserError(
             f"the weights of RAFT {args.raft} do not load ({type(error).__name__}); get {weights.url} and add "
             f"--raft-checkpoint FILE"

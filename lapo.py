@@ -151,6 +151,7 @@ QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minut
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = dict(flags.WARP_LAM)
 LAPTOP_SUITES = {"dcs": {"lam_updates": 1600}, "dmw": {"lam_updates": 1200}}
+KEYPOINT_LAM = {"lam_lr": 0.01, "batch_size": 16, "lam_updates": 2000}  # if the command has --keypoint-flow too
 GPU_GIB = {"dcs": 9, "dmw": 9}  # estimated memory of the defaults; a smaller GPU runs --laptop
 
 
@@ -305,6 +306,7 @@ def added_idm(args: Args, channels: int, size: int) -> nn.Module:
     if args.keypoint_flow:
         return Keypoints(channels, args.idm_scale, args.latent_dim)
     if args.part_motion:
+        flags.warn_of_long_offset(args.max_offset)
         return PartMotion(channels, args.idm_scale, size, args.latent_dim)
     return build(FrameCodes, channels, args, size, trunks=TRUNKS)
 

@@ -58,7 +58,7 @@ from sklearn.linear_model import LinearRegression
 from sklearn.model_selection import GroupKFold, cross_val_predict
 from sklearn.pipeline import make_pipeline
 
-from common.cli import UserError
+from common.cli import UserError, refuse_pointer
 from common.dino_weights import pretrained_vit
 from common.masks import unpack_masks
 from laptop_recipe.frame_cache import cache_frames, share_frames
@@ -306,6 +306,7 @@ class Dino:
                 else:
                     vit = timm.create_model(args.dino_model, img_size=args.dino_image_size)
             except Exception as error:  # no network, no such file, or a damaged one
+                refuse_pointer(args.dino_checkpoint)
                 raise UserError(
                     f"{args.dino_checkpoint or args.dino_model}: no weights ({type(error).__name__}); check "
                     "--dino-model, or get them from the Hugging Face hub or DINOv2's authors for --dino-checkpoint FILE"

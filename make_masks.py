@@ -8,6 +8,8 @@ they are for one frame, and SAM carries the agent to the other episodes. To corr
 
     python make_masks.py --env robot --distill --box 13 51 68 106 --frame train:3:40 --click 90 60
 
+Any frame that shows the agent will do. --frame train:3:0 --empty marks one that does not.
+
 With --distill SAM labels about 100 frames, and a small network learns from them and labels the rest: minutes on a CPU.
 Without it SAM tracks every frame, as in the paper, which needs a GPU; to share that work, start the command once for
 each (CUDA_VISIBLE_DEVICES=0, 1 ...). Rerun the same command to resume, or to make the masks of added episodes.
@@ -90,7 +92,7 @@ class Args:
     render: Render = "both"
     """which renders get masks; both: all that the dataset has; the other one can be added later"""
     show_boxes: bool = False
-    """make no masks: draw first frames with axes, and with a prompt its boxes and SAM's masks"""
+    """make no masks: draw some frames with axes, and with a prompt its boxes and SAM's masks"""
     distill: bool = False
     """SAM labels a few train frames, and a small student network labels all; not the paper's MaskLAM@SAM"""
     label_episodes: int = 28
@@ -119,11 +121,15 @@ class Args:
     """torch.compile SAM for tracking every frame; it takes minutes, and masks may differ in single pixels"""
     align: bool = True
     """recordings: undo changes of the light before SAM and the student see a frame"""
+    empty: bool = False
+    """recordings: the --frame before it does not show the agent, so all in it is scenery"""
+    drop_scenery: bool = True
+    """recordings: drop the parts of SAM's masks that look like the prompted frames' scenery, and not like the agent"""
 
     @property
     def prompt_flags(self) -> list[Flags]:
         """Of all frames that the user has named or marked."""
-        first = Flags(self.frame, self.box, self.click, self.negative_click)
+        first = Flags(self.frame, self.box, self.click, self.negative_click, self.empty)
         return [*([] if first == Flags() else [first]), *self.further_frames]
 
     @property
@@ -207,10 +213,17 @@ def find_plan(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> P
             print(f"Warning: --box is ignored, since {args.boxes} has boxes for every episode")
         has_students = args.distill and all(student_path(args, render).exists() for render in renders)
         return from_file(args.boxes, datasets, made, has_students and not args.show_boxes)
-    marks = [each for each in parse_marks(args.prompt_flags, datasets, args.show_boxes) if each.objects()]
-    if marks:
-        return from_marks(marks, datasets, args.carry, begun)
-    return from_own_masks(datasets, renders, args.carry, made, begun, args.distill)
+    given = parse_marks(args.prompt_flags, datasets, args.show_boxes)
+    marks = [each for each in given if each.objects()] + [each for each in given if each.empty]
+    if not marks:
+        return from_own_masks(datasets, renders, args.carry, made, begun, args.distill)
+    plan = from_marks(marks, datasets, args.carry, begun)
+    began_without = made.get("prompts") == plan.settings.get("prompts") and "drop_scenery" not in made
+    if plan.marks and renders == ["video"] and args.drop_scenery and not began_without:
+        return replace(plan, settings=plan.settings | {"drop_scenery": True})
+    if marks[-1].empty:
+        raise UserError("--empty is for recordings, and does not combine with --no-drop-scenery")
+    return plan
 
 
 def find_prompts(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> Prompts:
@@ -224,7 +237,8 @@ def get_teacher(args: Args) -> Teacher:
 
 def get_carriers(args: Args, plan: Plan, renders: list[str]) -> dict[str, Carrier]:
     """By render; none if each episode has its boxes."""
-    return {render: Carrier(plan.marks, splits_to_segment(args, render)) for render in renders if plan.marks}
+    drops = "drop_scenery" in plan.settings
+    return {render: Carrier(plan.marks, splits_to_segment(args, render), drops) for render in renders if plan.marks}
 
 
 def sam_settings(args: Args, prompts: Prompts | Plan) -> dict[str, Any]:
@@ -262,7 +276,7 @@ def preview(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> Non
     path = args.folder / f"{args.name}.boxes.png"
     if not (any(each.objects() for each in marks) or args.boxes or datasets["train"].has_masks):
         show_boxes(path, datasets, None, get_teacher(args), places=places)
-        print(f"{path} shows first frames. Read a box from the axes, and try it by adding --box X0 Y0 X1 Y1")
+        print(f"{path} shows some frames. Choose one with the agent, and add its --frame and a --box X0 Y0 X1 Y1")
         return
     plan = find_plan(args, datasets, renders)
     carrier = get_carriers(args, plan, renders).get(renders[-1])

@@ -42,6 +42,17 @@ class UserError(SystemExit, Exception):
     """
 
 
+class PointerError(UserError):
+    """A file holds only the pointer that Git LFS leaves in its place."""
+
+
+def refuse_pointer(path: Path | str | None) -> None:
+    """Raises PointerError for a Git LFS pointer. Readers call it when a file fails, before they blame its content."""
+    with contextlib.suppress(OSError), open(path or "", "rb") as file:
+        if file.read(24) == b"version https://git-lfs.":
+            raise PointerError(f"{path} is only a Git LFS pointer; install Git LFS and run `git lfs pull` in its clone")
+
+
 def sync(path: Path) -> None:
     """Waits until a file is on the disk. Without this, a power cut after a rename can leave the new name empty."""
     descriptor = os.open(path, os.O_RDONLY)
@@ -92,6 +103,7 @@ def read_json(path: Path) -> Any:
     except OSError as error:
         raise UserError(f"{path} does not open ({error.strerror})") from error
     except ValueError as error:
+        refuse_pointer(path)
         raise UserError(f"{path} is not valid JSON ({error})") from error
 
 
@@ -107,6 +119,7 @@ def open_hdf5(path: Path, mode: str = "r", **options: Any) -> h5py.File:
     except OSError as error:
         is_open_without_lock = "locking flag" in str(error)  # in this process
         if error.errno not in NO_LOCKS and not is_open_without_lock:
+            refuse_pointer(path)
             raise
     return h5py.File(path, mode, locking=False, **options)
 
@@ -177,8 +190,9 @@ def start_script() -> None:
 
 def has_switch(argv: list[str], name: str) -> bool:
     """Whether a command line turns a switch on. Its last mention counts."""
-    mentions = [word for word in with_switches(argv, [name]) if word in (f"--{name}", f"--no-{name}")]
-    return mentions[-1:] == [f"--{name}"]
+    words = (word.replace("-", "_") for word in with_switches(argv, [name]) if word.startswith("--"))
+    mentions = [word[2:] for word in words if word[2:] in (name, f"no_{name}")]
+    return mentions[-1:] == [name]
 
 
 def require_preset(args: Any, default: Any) -> None:

@@ -19,7 +19,7 @@ import av
 import numpy as np
 from PIL import Image, ImageOps, ImageSequence
 
-from common.cli import UserError
+from common.cli import UserError, refuse_pointer
 
 IMAGES = {".jpg", ".jpeg", ".png", ".bmp", ".webp"}
 VIDEOS = {".mp4", ".avi", ".mov", ".mkv", ".webm", ".gif"}
@@ -37,6 +37,7 @@ def naming(path: Path) -> Iterator[None]:
     except UserError:
         raise
     except Exception as error:
+        refuse_pointer(path)
         reason = " ".join(str(getattr(error, "strerror", None) or error).split())
         raise UserError(f"{path} cannot be read ({reason})") from error
 

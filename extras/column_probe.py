@@ -22,6 +22,7 @@ from extras.ridge import ridge_predictions
 MAX_SAMPLES = 4000  # of each split
 MAX_WIDTH = 1024  # dimensions of z that are read; the fit's cost is cubic in them
 MAX_SHOWN = 600  # transitions of the drawn episode
+MIN_IN_VIEW = 10  # transitions of each split
 SMOOTH = 0.25  # a position's mean squared step is below this share of its variance; white noise has 2
 
 Errors = dict[str, dict[str, float]]  # by target and column, without those that cannot be measured
@@ -31,6 +32,11 @@ def changes(dataset: Dataset, t: np.ndarray, steps: int) -> tuple[np.ndarray, np
     """Those of the transitions t whose episode has the actions at t - 1 and t + steps - 1, and their differences."""
     t = t[~np.isin(t, dataset.episode_start) & (dataset.frames_left(t) >= steps)]
     return t, dataset.rows["action"][t + steps - 1] - dataset.rows["action"][t - 1]
+
+
+def with_agent(dataset: Dataset, t: np.ndarray) -> np.ndarray:
+    """Those of the transitions t whose two frames both have a mask that is not empty."""
+    return t[dataset.read("masks", t[:, None] + np.arange(2)).numpy().any(2).all(1)]
 
 
 @dataclass
@@ -53,6 +59,15 @@ class ColumnProbe:
 
     def without_future(self) -> ColumnProbe:
         return replace(self, encode=lambda batch: self.encode(without_future(batch)))
+
+    def in_view(self) -> ColumnProbe | None:
+        """The probe of the transitions that show the agent. None without masks, or if nearly all or hardly any do."""
+        if not (self.train_set.has_masks and self.test_set.has_masks):
+            return None
+        probe = copy.copy(self)
+        probe.fitted, probe.tested = with_agent(self.train_set, self.fitted), with_agent(self.test_set, self.tested)
+        has_enough = min(len(probe.fitted), len(probe.tested)) >= MIN_IN_VIEW
+        return probe if has_enough and len(probe.tested) < 0.95 * len(self.tested) else None
 
     def predict(self, t: np.ndarray, y: np.ndarray, t_test: np.ndarray, offset: int) -> np.ndarray:
         """Fits y (N, A) on the train transitions t, and predicts it for test transitions, from z at k = offset."""
@@ -118,3 +133,20 @@ def describe(readings: dict[str, Errors], columns: list[action_columns.Column]) 
         if entries := shlex.join(f"{name}=still" for name in unpredicted if name not in words):  # words cannot be still
             lines.append(f"If the task does not need them, import under another --name with --action-kinds {entries}")
     return "\n".join(lines)
+
+
+def verdict(readings: dict[str, Errors]) -> str:
+    """A run's last line: which action columns z predicts, and what to do next."""
+    errors = readings.get("in view", readings["trained"])["action"]
+    where = "While the agent is in view, z" if "in view" in readings else "z"
+    predicted = sorted((name for name in errors if errors[name] <= USELESS**2), key=errors.__getitem__)
+    if not predicted:
+        return f"{where} predicts no action column. Check the masks and the actions' timing, or add data or updates"
+    best = ", ".join(f"{name} {errors[name]:.2f}" for name in predicted[:3])
+    advice = "label_actions.py --latents decodes them for all episodes"
+    if len(predicted) < len(errors):
+        advice = "NMSE also counts the others; import again with --action-kinds NAME=still for those that are idle"
+    return (
+        f"{where} predicts {len(predicted)} of {len(errors)} action columns, with a mean error of "
+        f"{np.mean([errors[name] for name in predicted]):.2f} (best: {best}). {advice}"
+    )

@@ -24,7 +24,7 @@ from importers.actions import action_kinds, is_damaged
 from importers.actions.choice import CHOOSE
 from importers.actions.clock import Log
 from importers.actions.merging import merge_actions, merge_in_time
-from importers.files import video_index
+from importers.files import left_out, video_index
 from importers.masks import Masks
 
 SPLITS = ("train", "test")
@@ -48,6 +48,8 @@ class Settings:
     """frames per second to take; of a folder of images, those that it has. None: every frame as it is stored"""
     stride: int | None = None
     """keep every n-th frame; an alternative to --fps"""
+    skip_frames: int | None = None
+    """drop so many frames, and their actions, from the start of each recording"""
     actions: Path | None = None
     """folder of actions, named as the recordings: for clip.mp4 clip.npy, .csv, .tsv or .txt, with a row for each frame
     or a column of times; or the --export of label_actions.py. A recording without a file is action-free. They replace
@@ -105,6 +107,8 @@ class Settings:
                 raise UserError(f"{flag} must be positive")
         if self.workers < 1 or (self.stride is not None and self.stride < 1):
             raise UserError("--workers and --stride must be at least 1")
+        if self.skip_frames is not None and self.skip_frames < 0:
+            raise UserError("--skip-frames must not be negative")
         if self.test is not None and not 0 <= self.test <= 1:
             raise UserError("--test is a fraction between 0 and 1")
         if self.fps and self.stride:
@@ -195,8 +199,7 @@ def without_broken(recordings: list[Recording], problem_of: Callable[[Recording]
     for recording, problem in zip(recordings, problems):
         if problem and (not recording.skip_if_broken or all(problems)):
             raise UserError(problem)
-        if problem:
-            print(f"left out: {recording.name}: {problem.removeprefix(f'{recording.name}: ')}")
+    left_out.report((recording.name, problem) for recording, problem in zip(recordings, problems) if problem)
     return [recording for recording, problem in zip(recordings, problems) if not problem]
 
 
@@ -268,7 +271,7 @@ def check_action_frames(recording: Recording, kept: np.ndarray, episode: np.ndar
         cause = f"no row for frame {missing[0]}" if len(missing) else f"a row for the skipped frame {surplus[0]}"
         raise UserError(
             f"{recording.clip}: its actions have {cause}; if they were exported from a dataset, "
-            "repeat that import's --fps, --stride and --clip-seconds"
+            "repeat that import's --fps, --stride, --skip-frames and --clip-seconds"
         )
 
 
@@ -276,6 +279,7 @@ def cut(recording: Recording, args: Settings) -> list[Recording]:
     """The episodes of a recording, at --fps and of --clip-seconds. Each has T actions; the last one leads out of it."""
     times, action = recording.times, recording.action
     kept = frames_at_rate(recording, args.fps) if args.fps else np.arange(0, len(times), args.stride or 1)
+    kept = kept[kept >= (args.skip_frames or 0)]
     if len(kept) < 2:
         return []
     merges = [column.merge for column in recording.columns or ()] or [str(args.reduce)] * action.shape[1]

@@ -7,6 +7,7 @@ which pass it as a parameter.
 from __future__ import annotations
 
 import copy
+import sys
 from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -14,7 +15,7 @@ from typing import Annotated, Any, Literal
 import torch
 import tyro
 
-from common.cli import UserError
+from common.cli import UserError, has_switch
 from common.tasks import TASKS
 
 
@@ -120,7 +121,8 @@ def preset(
 ) -> dict[str, Any]:
     """What --laptop changes on a task. lam, suites: a method's own changes, everywhere and by suite.
 
-    script: its globals, where LAPTOP, LAPTOP_DCS and LAPTOP_DMW may be replaced.
+    script: its globals, where LAPTOP, LAPTOP_DCS and LAPTOP_DMW may be replaced. If the script is run as a command
+        with --keypoint-flow, its KEYPOINT_LAM applies too.
     revision: changes to these three tables. A value that a method or a program has set overrules them.
     """
     suite = TASKS[env].suite if env in TASKS else ""
@@ -133,7 +135,10 @@ def preset(
         for name, value in (revision["all"] | revision.get(suite, {})).items():
             if name not in lam and changes.get(name) == unedited.get(name):
                 changes[name] = value
-    return changes | suites.get(suite, {})
+    changes |= suites.get(suite, {})
+    if tables["__name__"] == "__main__" and has_switch(sys.argv[1:], "keypoint_flow"):
+        changes |= tables.get("KEYPOINT_LAM", {})
+    return changes
 
 
 def check_networks(lam_size: int | None, frame_codes: bool, batch_size: int) -> None:
@@ -156,3 +161,12 @@ def check_part_motion(is_on: bool, keypoint_flow: bool, predict_later: bool, lat
         raise UserError("--part-motion and --keypoint-flow are two IDMs; take one")
     if is_on and not (predict_later and latent_dim >= 8):
         raise UserError("--part-motion needs --laptop's --predict-later, and a --latent-dim of at least 8")
+
+
+def warn_of_long_offset(max_offset: int) -> None:
+    """A window has no frames between t+1 and t+k-2, and the Lucas-Kanade method cannot follow a large step."""
+    if max_offset > 4:
+        print(
+            f"warning: --part-motion measures single steps only up to --max-offset 4. With {max_offset}, it takes "
+            f"{max_offset - 3} of them as one, and misses motion of more than about two pixels in that time"
+        )

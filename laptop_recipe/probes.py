@@ -50,7 +50,7 @@ class Probes:
 
     def record_columns(self, is_trained: bool) -> None:
         """The error of each action column of recordings. NMSE averages over them, also over those of idle joints."""
-        from extras.column_probe import ColumnProbe, describe  # only here: scikit-learn is slow to import
+        from extras.column_probe import ColumnProbe, describe, verdict  # only here: scikit-learn is slow to import
 
         run = self.run
         probe = ColumnProbe(self.encode, self.fields, self.train_set, self.test_set, self.device, 10 * self.size)
@@ -62,5 +62,11 @@ class Probes:
         control = probe.without_future().measure(steps)
         run.record(trained_columns=errors, trained_columns_without_future=control)
         readings = {"trained": errors, "untrained": run.result.get("untrained_columns", {}), "no future": control}
+        if (in_view := probe.in_view()) and (errors_in_view := in_view.measure(steps)):
+            share = len(in_view.tested) / len(probe.tested)
+            print(f"The agent is in view in {share:.0%} of the test transitions, which also get a probe of their own")
+            run.record(trained_columns_in_view=errors_in_view, share_in_view=share)
+            readings["in view"] = errors_in_view
         if errors:
+            run.record(column_verdict=verdict(readings))
             print(f"{describe(readings, probe.columns)}\nLook at {run.dir / 'actions.png'}", flush=True)

@@ -70,9 +70,13 @@ def eigen_cam(model: Any, window: Tensor) -> Tensor:
     found: list[Tensor] = []
     with model.idm[0].register_forward_hook(lambda module, inputs, output: found.append(F.relu(output))):
         model.infer(window)
-    left, values, _ = torch.linalg.svd(found[0].flatten(2).mT, full_matrices=False)  # of (B, places, channels)
-    saliency = (left[..., 0] * values[:, :1]).abs().view(len(window), -1, *found[0].shape[-2:])
-    saliency = saliency[:, :3][:, -1:]  # that of frame t, if each frame is encoded on its own
+        features = found.pop()
+        if len(features) > len(window):  # each frame is encoded on its own, in an order that only the IDM knows
+            for frames in window.split(1):
+                model.infer(frames[:, 2:3].repeat(2, window.shape[1], 1, 1, 1))  # frame t alone; batch norm needs two
+            features = torch.stack([rows[0] for rows in found])
+    left, values, _ = torch.linalg.svd(features.flatten(2).mT, full_matrices=False)  # of (B, places, channels)
+    saliency = (left[..., 0] * values[:, :1]).abs().view(len(window), 1, *features.shape[-2:])
     saliency /= saliency.amax((2, 3), keepdim=True).clamp(min=1e-12)
     return F.interpolate(saliency, window.shape[-2:], mode="bilinear")[:, 0]
 

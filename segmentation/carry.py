@@ -13,12 +13,13 @@ from typing import Any, cast
 
 import numpy as np
 import torch
+import torch.nn.functional as F
 from torch import Tensor, nn
 
 from common.cli import UserError
 from common.data import Dataset
 from common.device import autocast
-from segmentation import sam
+from segmentation import sam, scenery
 from segmentation.marks import Marks
 from segmentation.motion import changed_pixels
 
@@ -26,6 +27,7 @@ Outputs = dict[str, Any]  # of a step of SAM, with a row for each object of each
 ROW_OUTPUTS = ("pred_masks", "obj_ptr", "maskmem_features")
 SURE = 1.0  # logit that the object is in the frame; between 0 and this, SAM's masks are fragments
 SCENERY = 1 / 3  # share of a mask that may be unchanged background of the prompted frame
+SPECKS = 0.02  # share of a mask; less scenery is not worth another step of SAM
 
 
 @dataclass(frozen=True)
@@ -65,6 +67,7 @@ class CarryingTracker(sam.Tracker):
         super().__init__(predictor, np.zeros((videos, objects, 4)), size, num_frames)
         self.videos = videos
         self.anchors: list[Anchor] = []
+        self.examples: Sequence[scenery.Examples] = ()  # with some, scenery is dropped from the masks
         self.starts = starts
 
     def add(self, anchor: Anchor) -> None:
@@ -96,29 +99,48 @@ class CarryingTracker(sam.Tracker):
         # The agent has moved from under the clicks on it; what the negative ones exclude has not.
         in_box = self.prompted(features, replace(anchor.marks, clicks=np.empty((0, 2))))
         masks = self.logits(in_box) > 0
-        scenery = (~changed_pixels(frames, anchor.frame) & ~anchor.mask).repeat_interleave(self.objects, 0)
-        boxed = lost & ((masks & scenery).sum((1, 2)) < SCENERY * masks.sum((1, 2)))
+        unchanged = (~changed_pixels(frames, anchor.frame) & ~anchor.mask).repeat_interleave(self.objects, 0)
+        boxed = lost & ((masks & unchanged).sum((1, 2)) < SCENERY * masks.sum((1, 2)))
         return replace_rows(found, boxed, in_box), boxed
+
+    def drop_scenery(self, features: sam.Features, found: Outputs) -> Outputs:
+        """Removes scenery from the masks, and from SAM's memory of them: it would follow that from then on."""
+        masks = found["pred_masks"][:, 0] > 0
+        pixels = scenery.looks_like_scenery(features, self.examples, masks.shape[-1])
+        kept = scenery.without_scenery(masks, pixels.repeat_interleave(self.objects, 0))
+        is_changed = kept.sum((1, 2)) < (1 - SPECKS) * masks.sum((1, 2))
+        if not is_changed.any():
+            return found
+        given = F.interpolate(kept[:, None].float(), cast(int, self.predictor.image_size), mode="bilinear").round()
+        return replace_rows(found, is_changed, self.predict(features, self.objects, None, given))
 
     def find(self, frames: Tensor) -> Outputs:
         features = self.encode(frames)
         found = self.predict(features, self.objects, None)
         if self.frame == 0:
             found, boxed = self.fall_back(frames, features, found)
+        if self.examples:
+            found = self.drop_scenery(features, found)
         matches = torch.stack([(frames == anchor.frame).flatten(1).all(1) for anchor in self.anchors])
         for anchor, videos in zip(self.anchors, matches):  # a prompted frame keeps the mask of its prompt
             found = replace_rows(found, videos.repeat_interleave(self.objects), anchor.found)
         if self.frame == 0:
-            cases = [matches.T, boxed, self.logits(found) > 0]
+            is_found = (self.logits(found) > 0).flatten(1).any(1)
+            cases = [matches.T, boxed & is_found, is_found]
             by_video = [case.reshape(self.videos, -1).any(1).cpu().numpy() for case in cases]
             self.starts.extend(np.select(by_video, ["prompted", "box", "carried"], "not found").tolist())
         return found
 
 
 class Carrier:
-    """The prompted frames of one render. SAM looks at them once, when the first episode is tracked."""
+    """The prompted frames of one render. SAM looks at them once, when the first episode is tracked.
 
-    def __init__(self, marks: Sequence[Marks], datasets: dict[str, Dataset]) -> None:
+    marks: those of frames without the agent come last. They are examples of scenery, and need `drops_scenery`.
+    """
+
+    def __init__(self, marks: Sequence[Marks], datasets: dict[str, Dataset], drops_scenery: bool = False) -> None:
+        self.drops_scenery = drops_scenery
+        self.examples: list[scenery.Examples] = []
         self.marks = marks
         self.frames = [each.place.read(datasets) for each in marks]
         self.objects = len(marks[0].objects())
@@ -128,7 +150,7 @@ class Carrier:
 
     def digest(self) -> str:
         """Of all that the carried masks depend on, beside SAM and the episode."""
-        settings = json.dumps([each.settings() for each in self.marks])
+        settings = json.dumps([each.settings() for each in self.marks] + ["drop scenery"] * self.drops_scenery)
         return hashlib.sha256(settings.encode() + np.stack(self.frames).tobytes()).hexdigest()
 
     @torch.inference_mode()
@@ -143,12 +165,23 @@ class Carrier:
             raise UserError(f"SAM finds nothing for the prompt on frame {marks.place}; try another box or click")
         return Anchor(marks, frame, found, mask)
 
+    @torch.inference_mode()
+    def find_examples(self, tracker: sam.Tracker) -> list[scenery.Examples]:
+        masks = [anchor.mask for anchor in self.anchors]
+        masks += [torch.zeros_like(masks[0])] * (len(self.frames) - len(masks))
+        frames = torch.from_numpy(np.stack(self.frames)).to(masks[0].device)
+        with autocast(frames.device):
+            return [scenery.examples_of(tracker.encode(frame[None]), mask) for frame, mask in zip(frames, masks)]
+
     def tracker(self, predictor: nn.Module, videos: int, num_frames: int) -> sam.Tracker:
         """A tracker for so many videos, with the prompted frames in its memory."""
-        self.anchors = self.anchors or [self.anchor(predictor, *each) for each in zip(self.marks, self.frames)]
+        prompts = [(marks, frame) for marks, frame in zip(self.marks, self.frames) if not marks.empty]
+        self.anchors = self.anchors or [self.anchor(predictor, *each) for each in prompts]
         tracker = CarryingTracker(predictor, self.objects, self.size, videos, num_frames, self.starts)
         for anchor in self.anchors:
             tracker.add(anchor)
+        if self.drops_scenery:
+            tracker.examples = self.examples = self.examples or self.find_examples(tracker)
         return tracker
 
     def segment(

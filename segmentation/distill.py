@@ -66,7 +66,9 @@ def train_student(labels: Labels, updates: int, seed: int, device: torch.device)
     rows = torch.nonzero(~labels.held_out)[:, 0]
     frames, masks = labels.frames[rows], labels.masks[rows]
     first_updates = math.ceil(FIRST_SHARE * updates)
-    fit(student, frames, masks, first_updates, "first student", IGNORED)
+    # If the agent is often away, few crops show it, and they have the largest losses: it would never be learned.
+    in_view = masks.any((1, 2)).float().mean().item()
+    fit(student, frames, masks, first_updates, "first student", round(IGNORED * in_view**2))
 
     scores = agreement(student.segment(frames), masks)
     # Empty masks are easy to agree on: where there are many, they must not set the standard for the others.

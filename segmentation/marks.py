@@ -43,6 +43,7 @@ class Flags:
     box: tuple[float, ...] | None = None
     click: tuple[float, ...] | None = None
     negative_click: tuple[float, ...] | None = None
+    empty: bool = False
 
 
 @dataclass(frozen=True)
@@ -53,6 +54,7 @@ class Marks:
     boxes: np.ndarray  # float64 (K, 4)
     clicks: np.ndarray  # float64 (N, 2), on the agent
     negative_clicks: np.ndarray  # float64 (M, 2)
+    empty: bool = False  # the frame does not show the agent
 
     def objects(self) -> list[np.ndarray]:
         """The points of each object, as rows of x, y and SAM's label.
@@ -72,13 +74,14 @@ class Marks:
     def settings(self) -> dict[str, Any]:
         """As NAME.json holds them."""
         given = {"box": self.boxes, "click": self.clicks, "negative_click": self.negative_clicks}
-        return {"frame": str(self.place)} | {name: rows.ravel().tolist() for name, rows in given.items() if len(rows)}
+        points = {name: rows.ravel().tolist() for name, rows in given.items() if len(rows)}
+        return {"frame": str(self.place), **({"empty": True} if self.empty else points)}
 
     def flags(self) -> str:
         """As a command line gives them."""
         given = {"--box": self.boxes, "--click": self.clicks, "--negative-click": self.negative_clicks}
         words = [" ".join([flag, *(f"{x:g}" for x in row)]) for flag, rows in given.items() for row in rows]
-        return " ".join([f"--frame {self.place}", *words])
+        return " ".join([f"--frame {self.place}", *(["--empty"] if self.empty else words)])
 
 
 def as_numbers(flag: str, words: list[str] | None) -> tuple[float, ...] | None:
@@ -99,6 +102,7 @@ def split_flags(argv: list[str]) -> tuple[list[Flags], list[str]]:
         groups[-1].append(word)
     parser = argparse.ArgumentParser(usage=argparse.SUPPRESS, add_help=False, allow_abbrev=False)
     parser.add_argument("--frame", default=FIRST_FRAME)
+    parser.add_argument("--empty", action="store_true")
     for names in (["--box"], ["--click"], ["--negative-click", "--negative_click"]):
         parser.add_argument(*names, nargs="*", action="extend")
     frames, rest = [], []
@@ -106,7 +110,8 @@ def split_flags(argv: list[str]) -> tuple[list[Flags], list[str]]:
         given, others = parser.parse_known_args(words)
         box = as_numbers("--box", given.box)
         click = as_numbers("--click", given.click)
-        frames.append(Flags(given.frame, box, click, as_numbers("--negative-click", given.negative_click)))
+        negative_click = as_numbers("--negative-click", given.negative_click)
+        frames.append(Flags(given.frame, box, click, negative_click, given.empty))
         rest += others
     return frames[1:] if len(frames) > 1 and frames[0] == Flags() else frames, rest
 
@@ -149,14 +154,22 @@ def parse_marks(given: Sequence[Flags], datasets: dict[str, Dataset], allow_bare
             np.empty((0, 4)) if flags.box is None else parse_boxes(flags.box, size),
             parse_clicks("--click", flags.click, size),
             parse_clicks("--negative-click", flags.negative_click, size),
+            flags.empty,
         )
         if any(other.place == marks.place for other in frames):
             raise UserError(f"--frame {flags.frame} is given twice; marks before any --frame are for {FIRST_FRAME}")
-        if not marks.objects() and (len(marks.negative_clicks) or not allow_bare):
-            raise UserError(f"frame {marks.place} has no --box or --click; they come after the --frame they are for")
+        if marks.empty and marks.objects():
+            raise UserError(f"frame {marks.place} is --empty, but has a --box or --click; give each its own --frame")
+        if not (marks.empty or marks.objects()) and (len(marks.negative_clicks) or not allow_bare):
+            raise UserError(
+                f"frame {marks.place} has no --box or --click; they come after the --frame they are for. "
+                "If it does not show the agent, add --empty"
+            )
         frames.append(marks)
 
     counts = {str(marks.place): len(marks.objects()) for marks in frames if marks.objects()}
+    if not counts and any(marks.empty for marks in frames):
+        raise UserError("--empty needs another --frame that shows the agent, with a --box or --click")
     if len(set(counts.values())) > 1:
         listed = ", ".join(f"{place} has {count}" for place, count in counts.items())
         raise UserError(f"every --frame needs the same objects, with their boxes in the same order: {listed}")

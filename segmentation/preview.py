@@ -49,6 +49,10 @@ def draw_marks(axis: Axes, place: Place, carrier: Carrier) -> str:
     return carrier.starts[-1]
 
 
+def middle_of(place: Place, datasets: dict[str, Dataset]) -> Place:
+    return place._replace(frame=int(np.diff(datasets[place.split].episode_start)[place.episode]) // 2)
+
+
 def show_boxes(
     path: Path,
     datasets: dict[str, Dataset],
@@ -57,17 +61,19 @@ def show_boxes(
     carrier: Carrier | None = None,
     places: Sequence[Place] = (),
 ) -> None:
-    """Draws `places` and a few episodes' first frames; with prompts also these, and below them what SAM finds.
+    """Draws `places` and a frame of a few episodes; with prompts also these, and below them what SAM finds.
 
     A carrier takes the place of the boxes. SAM jumps to a later frame from its episode's first one.
     """
     prompted = [marks.place for marks in carrier.marks] if carrier else []
-    first_frames = [
+    samples = [
         Place(split, int(episode), 0)
         for split, dataset in datasets.items()
         for episode in spread(len(dataset.episode_start) - 1, EPISODES[split])
     ]
-    places = list(dict.fromkeys([*prompted, *places, *first_frames]))
+    if datasets["train"].render == "video":  # the agent may enter late
+        samples[1:-1] = [middle_of(place, datasets) for place in samples[1:-1] or samples[:1]]
+    places = list(dict.fromkeys([*prompted, *places, *samples]))
     rows = 2 if prompts else 1
     figure, axes = pictures.plt.subplots(rows, len(places), figsize=(4.5 * len(places), 4.5 * rows), squeeze=False)
     for column, place in zip(axes.T, places):

@@ -72,8 +72,13 @@ class Tracker:
         features = self.predictor.forward_image(self.prepare(frames))
         return self.predictor._prepare_backbone_features(features)[1:]
 
-    def predict(self, features: Features, objects: int, prompt: dict[str, Tensor] | None) -> dict[str, Any]:
-        """The package's step for so many objects in each frame: from a prompt alone, or without one from memory."""
+    def predict(
+        self, features: Features, objects: int, prompt: dict[str, Tensor] | None, masks: Tensor | None = None
+    ) -> dict[str, Any]:
+        """The package's step for so many objects in each frame: from a prompt alone, or without one from memory.
+
+        masks: (rows, 1, resolution, resolution) of zeros and ones, which it takes instead of its own prediction.
+        """
         vision, positions, sizes = features
         if objects > 1:  # the objects of a video share its image features
             vision = [level.repeat_interleave(objects, dim=1) for level in vision]
@@ -85,7 +90,7 @@ class Tracker:
             current_vision_pos_embeds=positions,
             feat_sizes=sizes,
             point_inputs=prompt,
-            mask_inputs=None,
+            mask_inputs=masks,
             output_dict=self.memory,
             num_frames=self.num_frames,
         )

@@ -12,7 +12,7 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 from torch.nn.utils import fuse_conv_bn_eval
 
-from common.cli import UserError, atomic_path
+from common.cli import UserError, atomic_path, refuse_pointer
 from common.data import normalise
 
 WIDTHS = (8, 16, 32, 48)  # multiples of 8 fill a CPU's vector registers
@@ -100,5 +100,6 @@ def load_student(path: Path, device: torch.device | str = "cpu") -> Student:
         student.episodes = saved.get("episodes")
         student.load_state_dict(saved["student"])
     except Exception as error:  # a damaged file, other weights, or none at all
+        refuse_pointer(path)
         raise UserError(f"{path} is damaged, or no student of make_masks.py --distill") from error
     return student.to(device).eval()

@@ -11,7 +11,7 @@ import torch
 from torch import Tensor, nn
 
 from common import hub
-from common.cli import UserError
+from common.cli import UserError, refuse_pointer
 
 MODEL = "facebook/sam2.1-hiera-tiny"  # on the Hugging Face hub
 HUB_FILE = "model.safetensors"
@@ -108,6 +108,7 @@ def load_predictor(checkpoint: Path | None, resolution: int, device: torch.devic
     try:
         predictor.load_state_dict(read_state_dict(checkpoint), strict=True)
     except Exception as error:  # another model's weights, or no weights at all
+        refuse_pointer(checkpoint)
         raise UserError(
             f"{checkpoint} does not hold the weights of {MODEL}; its file is {META_FILE} or {HUB_FILE}"
         ) from error

@@ -26,7 +26,16 @@ import torch
 from tqdm import tqdm
 
 from common.arguments import PRESETS, convert_paths
-from common.cli import UserError, atomic_path, keep_settings, read_json, require_preset, write_json, writing
+from common.cli import (
+    UserError,
+    atomic_path,
+    keep_settings,
+    read_json,
+    refuse_pointer,
+    require_preset,
+    write_json,
+    writing,
+)
 from common.data import NO_LABELS, Dataset
 from common.device import describe, get_device, machine
 from common.installation import code_version
@@ -342,6 +351,7 @@ def read_checkpoint(path: Path) -> dict[str, Any]:
     except (FileNotFoundError, PermissionError) as error:
         raise UserError(f"{path} does not open ({error.strerror})") from error
     except Exception as error:  # its type depends on where the damage is, and torch does not name the file
+        refuse_pointer(path)
         advice = f"restore it, or delete {path.parent} and start again"
         raise UserError(f"{path} does not open, it is damaged ({type(error).__name__}); {advice}") from error
 

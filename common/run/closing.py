@@ -46,3 +46,5 @@ def closing_lines(folder: Path, result: dict[str, Any]) -> Iterator[str]:
     for pattern, content in FILES.items():
         for path in sorted(folder.glob(pattern)):
             yield f"Open {path} for {content}"
+    if verdict := result.get("column_verdict"):  # of recordings, where idle joints can hide the result in NMSE
+        yield str(verdict)

@@ -17,7 +17,7 @@ from typing import Any, Literal
 import numpy as np
 from safetensors.numpy import load_file
 
-from common.cli import UserError
+from common.cli import UserError, refuse_pointer
 from common.sim.rendering import import_simulator
 from common.tasks import get_task
 
@@ -74,6 +74,7 @@ def load_expert(env: str, name: ExpertName, expert_dir: Path | None = None) -> E
     try:
         return student(path) if name == "student" else laom_teacher(path)
     except Exception as error:  # its type depends on the format and on where the damage is
+        refuse_pointer(path)
         raise UserError(f"{path} is damaged, or not the {name} expert for {env} ({type(error).__name__})") from error
 
 

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from common.cli import UserError
+from common.cli import UserError, refuse_pointer
 from common.media import naming
 
 SEPARATORS = (",", ";", "\t", "|", " ")  # in order of preference
@@ -118,6 +118,7 @@ class Table:
 
 def read_text(path: Path) -> str:
     """The text of a file in UTF-8, UTF-16, UTF-32 or a Windows code page."""
+    refuse_pointer(path)
     with naming(path):
         data = path.read_bytes()
         if data.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):

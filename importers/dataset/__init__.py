@@ -22,6 +22,7 @@ from importers.dataset import content, resume
 from importers.dataset.columns import with_columns
 from importers.dataset.identity import MAX_NAMED
 from importers.dataset.shards import check_mask_shape, has_actions_of, make_shard, starts_with
+from importers.files import left_out
 from importers.recordings import (
     SPLITS,
     Recording,
@@ -57,12 +58,13 @@ def report_unlogged(recordings: list[Recording]) -> None:
 def make_episodes(
     recordings: list[Recording], args: Settings, source: str, fixed: list[Column] | None = None
 ) -> list[Recording]:
-    episodes = []
+    episodes, too_short = [], []
     for recording in with_columns(recordings, args, fixed) if recordings else ():
         parts = cut(recording, args)
         if not parts:
-            print(f"left out: {recording.name}: it gives no episode of two or more frames")
+            too_short.append(recording.name)
         episodes += parts
+    left_out.report((name, "it gives no episode of two or more frames") for name in too_short)
     report_unlogged(recordings)
     if args.clip_seconds:
         assign_splits(episodes, args.test, args.add)
@@ -228,8 +230,7 @@ def write_dataset(
     undecodable = {} if restart else meta.get("undecodable", {})
     recordings = with_same_action_width(recordings)
     while True:
-        for name, error in undecodable.items():
-            print(f"left out: {name}: {error}")
+        left_out.report(undecodable.items())
         recordings = [recording for recording in recordings if recording.name not in undecodable]
         episodes = make_episodes(recordings, args, settings["folder"], fixed)
         plan = make_plan(episodes, args, folder, settings | {"undecodable": undecodable}, shard_bytes, fixed)

@@ -49,6 +49,7 @@ def with_settings_of(folder: Path, meta: Meta, args: Source) -> Source:
     defaults: Meta = {name: meta.get(name) for name in names}
     if (kind := resume.source_kind(meta)) == resume.source_kind(vars(args)):  # these describe a source's files
         defaults["pixel_range"] = meta.get("pixel_range") and tuple(meta["pixel_range"])
+        defaults["skip_frames"] = meta.get("skip_frames")
         if args.actions or kind != "videos":
             defaults["action_shift"] = meta.get("action_shift")
         if args.actions and args.time_column != "none":

@@ -17,7 +17,7 @@ from common.cli import UserError
 from common.installation import python_command
 from importers.files import video_index
 from importers.files.cameras import MAX_CAMERAS, find_cameras, find_siblings
-from importers.files.stores import find_stores, is_dataset, refuse_rlds, store_format
+from importers.files.stores import find_stores, is_dataset, refuse_unsupported, store_format
 
 CAMERA_WORD = r"(?<![a-z])(?:cam|camera|colou?r|rgb|depth|view|wrist|left|right|front|top|side|mask|seg)s?"
 NUMBER = re.compile(r"\d+(?:\.\d+)?")
@@ -159,7 +159,7 @@ def of_one_camera(root: Path, everything: list[Clip], clips: list[Clip], camera:
 
 def refuse_other_sources(root: Path) -> None:
     """Says how to import a folder that holds no clips, but data of another kind."""
-    refuse_rlds(root)
+    refuse_unsupported(root)
     if root.is_dir() or store_format(root):
         for store in find_stores(root)[:1]:
             source = root.parent if root.name in ("train", "test") else root

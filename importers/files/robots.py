@@ -9,11 +9,11 @@ from pathlib import Path
 
 import numpy as np
 from PIL import Image
-from tqdm import tqdm
 
 from common import media
 from common.cli import UserError
 from importers.actions.choice import ChoiceError
+from importers.files import left_out
 
 
 def choose_camera(source: str | Path, cameras: Sequence[str], wanted: str | None) -> str:
@@ -58,4 +58,4 @@ def skipping(path: Path, name: str = "") -> Iterator[None]:
     except ChoiceError:
         raise
     except UserError as error:
-        tqdm.write(f"left out: {name}: {error}" if name else f"left out: {error}")
+        left_out.report([(name or str(path), str(error))])

@@ -23,6 +23,7 @@ from importers.files.robots import decode_image, skipping
 SUFFIXES = (".hdf5", ".h5", ".hdf")
 FORMATS = ("HDF5", "zarr", "npz")  # of a folder that has several, the first is imported
 ZARR_FILES = (".zgroup", "zarr.json")
+ROS_FORMATS = {".bag": "a ROS 1 bag", ".db3": "a ROS 2 bag", ".mcap": "an MCAP file"}
 MAX_DEPTH = 12  # of groups; links may form a loop
 BLOCK_BYTES = 128 << 20
 
@@ -61,6 +62,17 @@ def refuse_rlds(source: Path) -> None:
             f"{source} is an RLDS dataset (TFRecord), which has no reader here; Open X-Embodiment has copies in "
             "LeRobot's format on the Hugging Face hub, which `import_data.py lerobot USER/NAME` reads"
         )
+
+
+def refuse_unsupported(source: Path) -> None:
+    """Raises UserError if a file, or one in a folder, has a well-known format that no importer reads."""
+    refuse_rlds(source)
+    for path in (source, *source.rglob("*")):
+        if kind := ROS_FORMATS.get(path.suffix.lower()):
+            raise UserError(
+                f"{path} is {kind}, which has no reader here; export the camera's topic as videos or images and the "
+                "commands as CSV, for example with the rosbags package, and use `import_data.py videos` with --actions"
+            )
 
 
 @functools.lru_cache(1)  # the episodes of a file follow each other

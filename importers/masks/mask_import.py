@@ -21,6 +21,24 @@ def import_of(dataset: Dataset, shard: int) -> dict[str, Any]:
     return earlier[-1] if earlier else dataset.meta
 
 
+def flip_of(settings: dict[str, Any]) -> str:
+    """How an import mirrored its frames, by --flip or because of their layout."""
+    return settings.get("flip") or settings.get("applied_flip") or "none"
+
+
+def describe_flip(reader: Masks, dataset: Dataset, shard: int) -> str | None:
+    """Says what becomes of masks whose frames were flipped. At the dataset's size, they may be for either side up."""
+    settings = import_of(dataset, shard)
+    if (flip := flip_of(settings)) == "none":
+        return None
+    if next(reader.read([0])).shape != (dataset.image_size,) * 2:
+        return f"masks are flipped as the frames were (--flip {flip})"
+    return (
+        f"warning: the frames were flipped on import (--flip {flip}), but masks of the dataset's size are taken as "
+        "they are. If yours belong to the source's frames, flip them and repeat this command"
+    )
+
+
 def fitted(mask: np.ndarray, dataset: Dataset, path: Path, shard: int = 0) -> np.ndarray:
     """A mask at the dataset's size. One in the shape of the source video is treated as its frames were."""
     settings = import_of(dataset, shard)
@@ -33,7 +51,7 @@ def fitted(mask: np.ndarray, dataset: Dataset, path: Path, shard: int = 0) -> np
     if settings.get("second_camera") or not any(same_aspect(mask.shape, shape) for shape in shapes):
         expected = " or ".join(map(str, dict.fromkeys([(size, size), *map(tuple, shapes[:3])])))
         raise UserError(f"{path} has masks of {mask.shape} pixels; expected {expected}")
-    return media.as_square(media.flipped(mask, settings.get("flip")), size, settings.get("fit", "squash"))
+    return media.as_square(media.flipped(mask, flip_of(settings)), size, settings.get("fit", "squash"))
 
 
 def open_shard(folder: Path, dataset: Dataset, number: int, render: str, labels: Sequence[str]) -> list[Masks]:
@@ -105,6 +123,9 @@ def import_masks(
         for path, (dataset, number) in tqdm(shards.items(), "looking at masks", unit="file", disable=None)
     }
     report(folder, [reader for by_render in readers.values() for shard in by_render.values() for reader in shard])
+    notes = (describe_flip(readers[path][renders[0]][0], *shard) for path, shard in shards.items())
+    for note in dict.fromkeys(filter(None, notes)):
+        print(note)
 
     def read(path: Path) -> dict[str, np.ndarray]:
         arrays = {f"{render}/mask": packed(shard, *shards[path]) for render, shard in readers[path].items()}

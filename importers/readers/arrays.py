@@ -22,7 +22,7 @@ from common.cli import UserError
 from common.installation import python_command
 from importers.actions import Actions, by_position, join_arrays
 from importers.actions.choice import ChoiceError
-from importers.files import stores
+from importers.files import left_out, stores
 from importers.files.cameras import MAX_CAMERAS
 from importers.files.folders import report_unused
 from importers.files.robots import choose_actions, choose_camera, skipping
@@ -247,8 +247,9 @@ def list_demos(path: Path, name: str, args: Arrays | None = None) -> Iterator[De
 
 def find_demos(source: Path, args: Arrays | None = None) -> list[Demo]:
     paths = stores.find_stores(source)
-    if not paths or ".tfrecord" in source.name:
-        stores.refuse_rlds(source)
+    if not paths or source.is_file():
+        stores.refuse_unsupported(source)
+    if not paths:
         raise UserError(f"{source} is no HDF5, npz or zarr file, and no folder with such files")
     stores.require_reader(paths[0])
     if paths == [source]:
@@ -260,8 +261,8 @@ def find_demos(source: Path, args: Arrays | None = None) -> list[Demo]:
         for demo in list_demos(path, str(path.relative_to(source)), args)
     ]
     if any(demo.layout.name != "unknown" for demo in demos):
-        for path in dict.fromkeys(demo.path for demo in demos if demo.layout.name == "unknown"):
-            print(f"left out: {path}: it does not have the layout of the other files")
+        others = dict.fromkeys(demo.path for demo in demos if demo.layout.name == "unknown")
+        left_out.report((str(path), "it does not have the layout of the other files") for path in others)
         demos = [demo for demo in demos if demo.layout.name != "unknown"]
     if {demo.name.partition("/")[0] for demo in demos} == {*SPLITS}:
         for demo in demos:

@@ -21,7 +21,7 @@ import tyro
 from PIL import Image
 
 from common import media
-from common.cli import UserError, in_processes, write_arrays, write_json
+from common.cli import UserError, in_processes, refuse_pointer, write_arrays, write_json
 from common.sim.distractors import DistractorConfig
 from common.system import cpu_count
 from common.tasks import get_task
@@ -140,6 +140,7 @@ def import_published(args: Authors, folder: Path, settings: dict[str, Any], shar
         files = [system.unstrip_protocol(path) for path in sorted(system.glob(f"{root}/{split}-*.parquet"))]
         if not files:
             raise UserError(f"{source} has no {subset}/{split}-*.parquet")
+        refuse_pointer(files[0].removeprefix("file://"))
         with fsspec.open(files[0]) as file:
             rows = pq.ParquetFile(file).metadata.num_rows  # the others have as many
         size = rows * len(columns) * task.image_size**2 * (3 + 2 / 8)  # bytes of colours and two masks

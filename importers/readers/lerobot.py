@@ -19,12 +19,12 @@ import tyro
 from tqdm import tqdm
 
 from common import media
-from common.cli import UserError
+from common.cli import UserError, refuse_pointer
 from importers.actions import Actions, by_position, is_damaged, join_arrays
 from importers.actions.choice import CHOOSE, ChoiceError
 from importers.files import video_index
 from importers.files.robots import choose_actions, choose_camera, decode_image, skipping
-from importers.files.stores import refuse_rlds
+from importers.files.stores import refuse_unsupported
 from importers.readers import fingerprints, numbering
 from importers.readers.companions import add_actions
 from importers.readers.pixels import as_upright_rgb
@@ -52,6 +52,8 @@ def fetch(folder: str, files: list[str]) -> Path:
     """The folder of a data set. Of one on the hub, it then holds these files."""
     if Path(folder).is_dir():
         return Path(folder)
+    if Path(folder).is_file():
+        refuse_unsupported(Path(folder))
     from huggingface_hub import snapshot_download  # only here: it takes a while
 
     with media.naming(Path(folder)):
@@ -61,7 +63,7 @@ def fetch(folder: str, files: list[str]) -> Path:
 def read_info(root: Path) -> dict[str, Any]:
     """meta/info.json, with each feature reduced to its dtype, and the names of its columns under `names`."""
     if not (root / "meta/info.json").exists():
-        refuse_rlds(root)
+        refuse_unsupported(root)
     with media.naming(root / "meta/info.json"):
         info = json.loads((root / "meta/info.json").read_bytes())
         if missing := [key for key in ("codebase_version", "fps", "features") if not info.get(key)]:
@@ -86,6 +88,7 @@ def read_listing(root: Path, info: dict[str, Any], camera: str) -> dict[int, dic
     listing = {}
     if str(info["codebase_version"]) < "v3":
         path = root / "meta/episodes.jsonl"
+        refuse_pointer(path)
         with media.naming(path):
             lines = path.read_bytes().splitlines()
         for number, line in enumerate(lines, 1):
@@ -196,11 +199,17 @@ def is_whole(rows: pd.DataFrame, entry: dict[str, Any]) -> bool:
     return not has_gaps and len(rows) == entry.get("length", len(rows))
 
 
-def episode_times(clip: Path, times: np.ndarray, rows: pd.DataFrame, entry: dict[str, Any], fps: float) -> np.ndarray:
-    """Of the `times` of a video's frames, the one for each row."""
+def episode_times(
+    clip: Path, times: np.ndarray, rows: pd.DataFrame, entry: dict[str, Any], fps: float, starts: Sequence[float] = ()
+) -> np.ndarray:
+    """Of the `times` of a video's frames, the one for each row. starts: when each episode in that video begins."""
     half = 0.5 / fps
     begin = entry.get("from_timestamp", times[0])
-    times = times[(begin - half < times) & (times < entry.get("to_timestamp", np.inf) - half)]
+    end = entry.get("to_timestamp", np.inf)
+    times = times[begin - half < times]
+    # Some converters store the time of the last frame as the end. That frame must not be the next episode's first.
+    is_inclusive = np.sum(times < end - half) < len(rows) and all(abs(start - end) > half for start in starts)
+    times = times[times < (end + half if is_inclusive else end - half)]
     if len(times) == len(rows):
         return times
     if len(times) > len(rows) and "timestamp" in rows and is_whole(rows, entry):
@@ -264,6 +273,9 @@ def read_lerobot(args: Lerobot) -> list[Recording]:
     tables = read_tables(root, features, chosen, by_name)
 
     frame_checksums = functools.lru_cache(4)(video_index.frame_checksums)  # in v3.0 a video holds many episodes
+    starts = defaultdict(list)
+    for entry in everything.values():
+        starts[entry.get("chunk_index"), entry.get("file_index")].append(entry.get("from_timestamp") or 0)
     recordings = []
     lengths = {}  # of each episode: its rows, and the frames of its video
     for number in tqdm([*listing, *sorted(tables.keys() - everything.keys())], "looking at episodes", disable=None):
@@ -279,7 +291,8 @@ def read_lerobot(args: Lerobot) -> list[Recording]:
                 clip = root / video_name(info, camera, listing[number])
                 stored, checksums = frame_checksums(clip)
                 lengths[number] = (len(rows), len(stored))
-                times = episode_times(clip, stored, rows, listing[number], info["fps"])
+                in_video = starts[listing[number].get("chunk_index"), listing[number].get("file_index")]
+                times = episode_times(clip, stored, rows, listing[number], info["fps"], in_video)
                 fingerprint = fingerprints.of_packets(checksums[np.searchsorted(stored, times)])
             else:
                 clip = rows["file"].iloc[0]
