@@ -32,7 +32,7 @@ import tyro
 from torch import Tensor, nn
 
 from common import evaluation, pictures
-from common.cli import env_and_presets
+from common.missing_data import env_and_presets
 from common.data import Batch, Batches, Dataset, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
 from common.missing_data import make_missing_data
@@ -57,7 +57,7 @@ from common.cli import UserError, refuse_pointer
 from common.masks import resize, unpack_masks
 from laptop_recipe.frame_cache import share_frames
 from laptop_recipe.laof_networks import FlowMLP, FrameCodes, WarpModel
-from laptop_recipe.overrides import build
+from laptop_recipe.overrides import build, fill_defaults
 
 # --- end method ---
 
@@ -73,9 +73,9 @@ class MethodArgs:
     distractors: bool = True
     """train and evaluate on the distractor render; --no-distractors takes the clean one"""
     mask_source: str = "gt"
-    """gt: the simulator's masks; gt+object: and of what can be moved (Meta-World); sam or others: of make_masks.py"""
+    """gt: the simulator's masks of the agent; gt+object adds Meta-World's objects; sam: those of make_masks.py"""
     stages: Literal["lam", "all"] = "all"
-    """lam: end after stage 1 and its NMSE; the same command with all resumes from there"""
+    """lam stops after stage 1 and its linear probe; a later --stages all resumes from there"""
     num_labels: tuple[int, ...] = (128_000,)
     """labelled transitions, drawn by whole episodes; several budgets train and evaluate a decoder each"""
     latent_dim: int = 128
@@ -149,7 +149,7 @@ class MethodArgs:
 
     # --- end method ---
     probe_size: int = 10_000
-    """transitions of each split for the NMSE during stage 1; before and after ten times as many, which lowers it"""
+    """transitions per split in the linear probe during stage 1; the first and last probes take ten times as many"""
     eval_episodes: int = 100
     """episodes of the decoded policy on held-out backgrounds"""
     eval_steps: int | None = None
@@ -347,10 +347,11 @@ class LatentActionModel(nn.Module):
 
     def __init__(self, args: Args, size: int, action_dim: int) -> None:
         super().__init__()
+        fill_defaults(args, Args)
         size = min(size, args.lam_size or size)
         if args.frame_codes:
             self.idm = build(FrameCodes, args, size, trunks=TRUNKS)
-        elif getattr(args, "gaussian_idm", False):
+        elif args.gaussian_idm:
             encoder = Encoder(2 * 3, args.idm_scale, size, 256, args.encoder)
             self.idm = nn.Sequential(encoder, nn.ReLU(), GaussianHead(256, args.latent_dim))
         else:

@@ -31,10 +31,9 @@ import tyro
 from torch import Tensor, nn
 
 from common import evaluation, pictures
-from common.cli import env_and_presets
 from common.data import Batch, Batches, Dataset, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
-from common.missing_data import make_missing_data
+from common.missing_data import env_and_presets, make_missing_data
 from common.run import Run, read_metrics, seed_update
 from common.tasks import is_meta_world
 from laptop_recipe import cloning, flags
@@ -66,9 +65,9 @@ class MethodArgs:
     distractors: bool = True
     """train and evaluate on the distractor render; --no-distractors takes the clean one"""
     mask_source: str = "gt"
-    """gt: the simulator's masks; gt+object: and of what can be moved (Meta-World); sam or others: of make_masks.py"""
+    """gt: the simulator's masks of the agent; gt+object adds Meta-World's objects; sam: those of make_masks.py"""
     stages: Literal["lam", "all"] = "all"
-    """lam: end after stage 1 and its NMSE; the same command with all resumes from there"""
+    """lam stops after stage 1 and its linear probe; a later --stages all resumes from there"""
     num_labels: tuple[int, ...] = (128_000,)
     """labelled transitions, drawn by whole episodes; several budgets train and evaluate a decoder each"""
     latent_dim: int = 128
@@ -129,7 +128,7 @@ class MethodArgs:
 
     # --- end method ---
     probe_size: int = 10_000
-    """transitions of each split for the NMSE during stage 1; before and after ten times as many, which lowers it"""
+    """transitions per split in the linear probe during stage 1; the first and last probes take ten times as many"""
     eval_episodes: int = 100
     """episodes of the decoded policy on held-out backgrounds"""
     eval_steps: int | None = None

@@ -45,7 +45,7 @@ class MethodArgs:
     distractors: bool = True
     """train and evaluate on the distractor render; --no-distractors takes the clean one"""
     mask_source: str = "gt"
-    """gt: the simulator's masks; gt+object: and of what can be moved (Meta-World); sam or others: of make_masks.py"""
+    """gt: the simulator's masks of the agent; gt+object adds Meta-World's objects; sam: those of make_masks.py"""
     stages: Literal["lam", "all"] = "all"
     """lam: end after the latent action model and its NMSE; the same command with all goes on from there"""
     num_labels: tuple[int, ...] = (128_000,)
@@ -88,7 +88,7 @@ class MethodArgs:
     """standard deviation of the noise on z while the action decoder trains; z's root mean square is about 1"""
 
     probe_size: int = 10_000
-    """transitions of each split for the NMSE during stage 1; before and after ten times as many, which lowers it"""
+    """transitions per split in the linear probe during stage 1; the first and last probes take ten times as many"""
     eval_episodes: int = 100
     """episodes of the decoded policy on held-out backgrounds"""
     eval_steps: int | None = None

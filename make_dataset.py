@@ -32,7 +32,6 @@ from common.arguments import PRESETS, convert_paths, given_fields
 from common.cli import (
     UserError,
     describe_changes,
-    env_and_presets,
     has_switch,
     in_processes,
     keep_settings,
@@ -473,5 +472,7 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
+    from common.missing_data import env_and_presets  # only here: it imports torch, which no worker needs
+
     preset = defaults(*env_and_presets(sys.argv[1:], Args.env), starter=has_switch(sys.argv[1:], "starter"))
     main(tyro.cli(Args, default=preset, description=__doc__))

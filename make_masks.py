@@ -48,7 +48,7 @@ from segmentation import sam
 from segmentation.carry import Carrier
 from segmentation.distill import train_student
 from segmentation.labelling import TrackingProgress, mask_files, missing_frames, with_sam, with_student, write_masks
-from segmentation.marks import FIRST_FRAME, Flags, parse_marks, split_flags
+from segmentation.marks import FIRST_FRAME, Flags, parse_marks, parse_place, split_flags
 from segmentation.plan import Plan, from_file, from_marks, from_own_masks, keep_added_boxes
 from segmentation.preview import show_boxes
 from segmentation.prompts import Prompts, prompt_settings
@@ -396,7 +396,8 @@ def make_set(args: Args, renders: list[str]) -> None:
         splits = [dataset for dataset in finished if dataset.render == render]
         metrics[f"motion/{render}"] = {"still": report_motion(args.name, splits)}
         if render == "video" and not args.import_dir:
-            metrics[f"sizes/{render}"] = {"oversized": report_oversized(splits)}
+            prompted = [parse_place(flags.frame, datasets) for flags in args.prompt_flags]
+            metrics[f"sizes/{render}"] = {"oversized": report_oversized(splits, prompted)}
     write_json(args.folder / f"{args.name}.quality.json", metrics)
     pictures.contact_sheet(args.folder / f"{args.name}.png", *finished)
     print(f"{args.folder / args.name}.png shows some of the masks")

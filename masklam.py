@@ -32,10 +32,9 @@ import tyro
 from torch import Tensor, nn
 
 from common import evaluation, pictures
-from common.cli import env_and_presets
 from common.data import Batch, Batches, Dataset, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
-from common.missing_data import make_missing_data
+from common.missing_data import env_and_presets, make_missing_data
 from common.run import Run, read_metrics, seed_update
 from common.tasks import is_meta_world
 from laptop_recipe import cloning, flags
@@ -68,9 +67,9 @@ class MethodArgs:
     distractors: bool = True
     """train and evaluate on the distractor render; --no-distractors takes the clean one"""
     mask_source: str = "gt"
-    """gt: the simulator's masks; gt+object: and of what can be moved (Meta-World); sam or others: of make_masks.py"""
+    """gt: the simulator's masks of the agent; gt+object adds Meta-World's objects; sam: those of make_masks.py"""
     stages: Literal["lam", "all"] = "all"
-    """lam: end after stage 1 and its NMSE; the same command with all resumes from there"""
+    """lam stops after stage 1 and its linear probe; a later --stages all resumes from there"""
     num_labels: tuple[int, ...] = (128_000,)
     """labelled transitions, drawn by whole episodes; several budgets train and evaluate a decoder each"""
     latent_dim: int = 128
@@ -126,7 +125,7 @@ class MethodArgs:
     mask_channel: bool = True
     """give IDM and FDM the mask as a fourth channel of every frame"""
     idm_mask: bool = field(default=False, kw_only=True)
-    """added: with --mask-channel, multiply the IDM's input by it: a shallow encoder is slow to learn that product"""
+    """added: multiply the IDM's input by the mask, which a shallow encoder is slow to learn; needs --mask-channel"""
     input_mask: bool = False
     """gray out all but the agent in inputs and target; implies --no-loss-mask --no-mask-channel"""
     max_offset: int = 10
@@ -134,7 +133,7 @@ class MethodArgs:
     mask_norm: Literal["sample", "batch"] = "sample"
     """divide the masked error by the mask's pixels of each sample (the paper's equation 3), or of the whole batch"""
     predict_mask: float = 0.0
-    """added: weight of predicting the next mask too; the masked error teaches the agent's colors, hardly its shape"""
+    """added: weight of a loss on the predicted next mask, which teaches the agent's shape as well as its colors"""
     fdm_reduction: int = 1
     """added: the FDM sees and predicts frames reduced by this factor; 2 halves the time, for sizes like 64 and 128"""
     latent_tanh: bool = False
@@ -153,7 +152,7 @@ class MethodArgs:
 
     # --- end method ---
     probe_size: int = 10_000
-    """transitions of each split for the NMSE during stage 1; before and after ten times as many, which lowers it"""
+    """transitions per split in the linear probe during stage 1; the first and last probes take ten times as many"""
     eval_episodes: int = 100
     """episodes of the decoded policy on held-out backgrounds"""
     eval_steps: int | None = None

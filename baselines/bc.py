@@ -17,8 +17,8 @@ from baselines import arguments, skeleton
 from baselines.arguments import Args
 from baselines.supervised import Policy, fit, labelled_batches, open_labelled
 from common import evaluation, pictures
-from common.cli import env_and_presets
 from common.device import get_device
+from common.missing_data import env_and_presets
 from common.run import Run, read_metrics
 from laptop_recipe import cloning
 

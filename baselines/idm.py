@@ -21,10 +21,11 @@ import tyro
 from baselines import arguments, skeleton
 from baselines.supervised import Policy, fit, labelled_batches, open_labelled
 from common import evaluation, pictures
-from common.cli import UserError, env_and_presets
+from common.cli import UserError
 from common.data import Batch, Dataset, normalise, shuffled
 from common.device import get_device
 from common.masks import resize, unpack_masks
+from common.missing_data import env_and_presets
 from common.run import Run, read_metrics
 from common.tasks import TASKS, is_meta_world
 from laptop_recipe import cloning

@@ -217,23 +217,5 @@ def env_and_quick(argv: list[str], env: str) -> tuple[str, bool]:
     return value_of(argv, "env", env), has_switch(argv, "quick")
 
 
-def env_and_presets(argv: list[str], env: str, gpu_gib: dict[str, float] | None = None) -> tuple[str, bool, bool]:
-    """As `env_and_quick`, and whether the command runs --laptop, given or not. UserError if it has both presets.
-
-    gpu_gib: the GPU memory that the script needs without a preset, by suite.
-    """
-    from common.missing_data import fallback_reason  # only here: it imports this module, and torch
-
-    is_own = argv == sys.argv[1:] and not {"-h", "--help"} & {*argv}
-    env, quick = env_and_quick(argv, env)
-    laptop = has_switch(argv, "laptop")
-    if quick and laptop:
-        raise UserError("--quick and --laptop are two presets; give one of them")
-    if is_own and not quick and (reason := fallback_reason(env, gpu_gib)):
-        print(f"{reason}, so this runs --laptop", flush=True)
-        laptop = True
-    return env, quick, laptop
-
-
 if Path(getattr(sys.modules["__main__"], "__file__", None) or "").stem in TOOLS:
     start_script()

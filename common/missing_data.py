@@ -10,7 +10,7 @@ from typing import Any, BinaryIO
 
 from common import advice
 from common.arguments import PRESETS, convert_paths, given_fields, value_of
-from common.cli import UserError, read_json
+from common.cli import UserError, env_and_quick, has_switch, read_json
 from common.data import Dataset
 from common.device import choose_device, machine, memory_gib, uses_bfloat16
 from common.installation import ROOT, is_the_program, require_extra
@@ -163,3 +163,19 @@ def make_missing_data(args: Any, script: str) -> None:
             time = advice.distill_duration(meta["train_transitions"] + meta["test_transitions"], meta["image_size"])
             cost = f"Making masks first, in about {time} on one core, with SAM 2.1 (a download of 160 MB)"
             make(cost, "make_masks.py", folder, "--distill", "--render", render, "--device", args.device)
+
+
+def env_and_presets(argv: list[str], env: str, gpu_gib: dict[str, float] | None = None) -> tuple[str, bool, bool]:
+    """As `env_and_quick`, and whether the command runs --laptop, given or not. UserError if it has both presets.
+
+    gpu_gib: the GPU memory that the script needs without a preset, by suite.
+    """
+    is_own = argv == sys.argv[1:] and not {"-h", "--help"} & {*argv}
+    env, quick = env_and_quick(argv, env)
+    laptop = has_switch(argv, "laptop")
+    if quick and laptop:
+        raise UserError("--quick and --laptop are two presets; give one of them")
+    if is_own and not quick and (reason := fallback_reason(env, gpu_gib)):
+        print(f"{reason}, so this runs --laptop", flush=True)
+        laptop = True
+    return env, quick, laptop

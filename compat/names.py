@@ -170,6 +170,8 @@ MOVED = {
     "make_figures:PAPER": "reports.paper",
     "make_figures:SUITES": "reports.paper",
     "make_figures:as_text": "reports.page",
+    "common.cli:env_and_presets": "common.missing_data",
+    "make_dataset:env_and_presets": "common.missing_data",
     "make_figures:eigen_cam": "reports.model_figures",
     "make_figures:in_order": "reports.runs",
     "make_figures:models": "reports.model_figures",

@@ -117,6 +117,8 @@ def describe_networks(script: str, args: Any, model: nn.Module, policy: nn.Modul
     print_networks(**dict(model.named_children()))
     if not args.decode_first:  # which builds its own later
         print_networks(policy=policy, decoder=decoder)
+    if releases.is_released(Path(script)):
+        return
     networks = [model, decoder] if args.decode_first else [model, policy, decoder]
     for line in (*unused_edits(Path(script), args, networks), *unused_settings(Path(script), args)):
         print(f"warning: {Path(script).name}:{line}; see docs/variants.md", flush=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
@@ -14,6 +15,7 @@ from common.masks import count_pixels, iou
 from extras.aligned import MAX_NAMES
 from extras.sources import recording_names
 from segmentation.distill import agreement
+from segmentation.marks import Place
 from segmentation.motion import draw_clips, report_still, sample_clips
 from segmentation.student import Student
 from segmentation.teacher import Labels
@@ -43,10 +45,11 @@ def report_motion(name: str, splits: list[Dataset]) -> float:
     return report_still(splits[0].folder.parent / f"{name}.{splits[0].render}.still.png", clips)
 
 
-def report_oversized(splits: list[Dataset]) -> list[str]:
+def report_oversized(splits: list[Dataset], prompted: Sequence[Place] = ()) -> list[str]:
     """Warns of recordings whose masks are far larger than usual, throughout or all of a sudden. Returns their names.
 
-    An agent that approaches the camera grows too, but slowly.
+    An agent that approaches the camera grows too, but slowly. One that enters and leaves is whole only in its largest
+    masks, and a mask as large as that of a `prompted` frame is never suspect.
     """
     episodes = []
     for dataset in splits:
@@ -54,7 +57,11 @@ def report_oversized(splits: list[Dataset]) -> list[str]:
         by_episode = zip(recording_names(dataset), np.split(areas, dataset.episode_start[1:-1]))
         episodes += [(name, f"{dataset.split}:{i}", area) for i, (name, area) in enumerate(by_episode) if area.any()]
     medians = [np.median(area[area > 0]) for _, _, area in episodes]
-    limit = OVERSIZED * np.median(medians or 0)
+    usual = np.median([median if area.all() else area.max() for (*_, area), median in zip(episodes, medians)] or 0)
+    known = [
+        area[at.frame] for _, episode, area in episodes for at in prompted if episode == f"{at.split}:{at.episode}"
+    ]
+    limit = OVERSIZED * max([usual, *known])
     places = {}
     for (name, episode, area), median in zip(episodes, medians):
         neighbor = np.minimum(np.r_[area[0], area[:-1]], np.r_[area[1:], area[-1]])
@@ -65,9 +72,9 @@ def report_oversized(splits: list[Dataset]) -> list[str]:
         named = ", ".join(f"{name} (--frame {places[name]})" for name in list(places)[:MAX_NAMES])
         more = f" and {len(places) - MAX_NAMES:,} more" if len(places) > MAX_NAMES else ""
         print(
-            f"Warning: in {named}{more}, masks are over {OVERSIZED} times their usual size. They may hold a "
-            "look-alike, or what was in the box before the agent entered. Add a prompt on that --frame, with a "
-            "--negative-click on it, or trim the recording. Give the new masks another --name."
+            f"Warning: in {named}{more}, masks are over {OVERSIZED} times their usual size. Look at that --frame with "
+            "--show-boxes. If its mask holds a look-alike, prompt it with a --box on the agent and a --negative-click "
+            "on the other, or with --empty if the agent is away. Give the new masks another --name."
         )
     return list(places)
 
@@ -110,7 +117,10 @@ def report_shards(label: Path, dataset: Dataset, render: str, masks: dict[int, n
         worst = episodes[means.argmin()]
         text += f"; mIoU with the simulator's {metrics['iou']:.3f}, worst episode {worst}: {means.min():.3f}"
     print(f"{label}, {render}: {text}")
-    if metrics["empty"] > 0.25 or metrics["nearly_full"] > 0.05:
+    max_empty = 0.9 if render == "video" else 0.25  # a recorded agent may leave the picture
+    if 0.25 < metrics["empty"] <= max_empty:
+        print("Empty masks are right while the agent is away. If it is in view, prompt such a --frame too.")
+    if metrics["empty"] > max_empty or metrics["nearly_full"] > 0.05:
         print("Warning: an empty mask teaches nothing, and a full one hides nothing. Check that they show the agent.")
     return metrics
 

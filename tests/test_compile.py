@@ -23,8 +23,10 @@ from common.tasks import TASKS
 
 pytestmark = pytest.mark.slow
 
-PRESETS = ("paper", "laptop")  # --quick has the graphs of the paper's networks
-CASES = [(script, preset, "") for script in (*METHODS, "baselines.bc", "baselines.idm") for preset in PRESETS]
+# A method's --quick has the graphs of the paper's networks.
+CASES = [(script, "paper", "") for script in (*METHODS, "baselines.bc", "baselines.idm")]
+CASES += [(script, "laptop", "") for script in ("masklam", "baselines.bc", "baselines.idm")]
+CASES += [(script, "laptop", "--stages lam") for script in METHODS if script != "masklam"]  # the rest is shared
 CASES += [("masklam", preset, "--occlusion 0.5 --mask-dilation 1 --stages lam") for preset in ("paper", "laptop")]
 CASES += [("linear_lam", preset, "") for preset in ("paper", "quick")]
 CASES += [("keypoint_policy", preset, "--actions true") for preset in ("paper", "quick")]
@@ -61,7 +63,9 @@ def losses(runs="runs"):
     ("script", "preset", "flags", "task"),
     [
         *((*case, "cheetah-run") for case in CASES),
-        *((*case, "push") for case in CASES if "laptop" in case),  # only this preset has other networks there
+        # Only this preset has other networks there: the policy, which all scripts share, and smaller frames and masks.
+        *((script, "laptop", "", "push") for script in ("masklam", "baselines.idm")),
+        ("laof", "laptop", "--stages lam", "push"),
         *((*case, "planted") for case in OTHER_FLAGS),
     ],
 )

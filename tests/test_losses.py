@@ -99,6 +99,8 @@ def test_golden_losses(script, folder, data_dir, tmp_path, double_precision, mon
     flags = "--lam-updates 10 --log-every 1 --stages lam --env planted --variant golden".split()
     if script == "lapo_slots":
         flags += ["--slots-batch-size", "16", "--cache-gb", "0"]  # the cache rounds to float16
+    # The networks of stored runs; test_authors_code.py pins the default ones.
+    flags += {"laof": ["--no-gaussian-idm"], "lapo_slots": ["--no-gelu-mlp"]}.get(script, [])
     run(script, folder, *flags, "--data-dir", str(data_dir), "--runs-dir", str(tmp_path))
     metrics = read_metrics(tmp_path / script / "planted" / "golden" / "seed1")
     losses = [line["loss"] for line in metrics if line["stage"] == "lam"]

@@ -13,6 +13,7 @@ from common.cli import UserError
 PACKAGE = "baselines"  # its modules hold networks and a training loop, so they are saved with a script that uses them
 RECIPE = "laptop_recipe"  # likewise
 HELPERS = {"benchmarks", "common", "compat", "extras", "importers", "reports", "segmentation", "trained"}
+KNOWN_IMPORTS: dict[tuple[bytes, str], set[str]] = {}  # by a file's content and place; a run asks many times
 
 
 def parse(script: Path) -> ast.Module:
@@ -37,7 +38,10 @@ def imported_names(tree: ast.AST, place: str) -> set[str]:
 
 
 def imports(script: Path, place: str = "") -> set[str]:
-    return imported_names(parse(script), place)
+    key = script.read_bytes(), place
+    if key not in KNOWN_IMPORTS:
+        KNOWN_IMPORTS[key] = imported_names(parse(script), place)
+    return set(KNOWN_IMPORTS[key])
 
 
 def late_imports(script: Path, place: str) -> set[str]:

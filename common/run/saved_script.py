@@ -68,6 +68,8 @@ def same_code(path: Path, saved: Path) -> bool:
     """Whether both do the same. Older runs saved no modules: of ours, only released ones can stand in."""
     if not saved.exists():
         return path.parent.name not in (PACKAGE, RECIPE) or is_released(path)
+    if path.read_bytes() == saved.read_bytes():
+        return True
     new_flags = flags_of(parse(path)).keys() - flags_of(parse(saved)).keys()
     return code_of(path, new_flags) == code_of(saved)
 

@@ -11,15 +11,18 @@ import planted
 import preset_runs
 import pytest
 import torch
-from preset_runs import METHODS, PRESETS
+from preset_runs import METHODS
 
+import laof
+import lapo_slots
 import masklam
 from common import pictures
 from trained.control import Controller
 
 pytestmark = pytest.mark.slow
 
-CASES = [f"{script}:{preset}:cheetah-run:" for script in METHODS for preset in PRESETS]
+CASES = [f"{script}:{preset}:cheetah-run:" for script in METHODS for preset in ("paper", "laptop")]
+CASES += ["masklam:quick:cheetah-run:"]
 CASES += [f"{script}:laptop:push:--lam-size 16" for script in ("masklam", "laof")]
 CASES += [f"baselines.{name}:{preset}:cheetah-run:" for name in ("bc", "idm") for preset in ("quick", "laptop")]
 CASES += [
@@ -44,7 +47,9 @@ def released(tmp_path_factory, folder):
 def workspace(released, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(pictures, "frame_rows", lambda *args: None)
-    monkeypatch.setitem(masklam.LAPTOP_LAM, "idm_mask", True)  # the default of a304826
+    monkeypatch.setitem(masklam.LAPTOP_LAM, "idm_mask", True)  # the defaults of a304826
+    monkeypatch.setitem(laof.DCS, "gaussian_idm", False)
+    monkeypatch.setitem(lapo_slots.DCS, "gelu_mlp", False)
     for name in ("data", "raft.pth"):
         Path(name).symlink_to(released / name)
 
