@@ -25,6 +25,7 @@ from reports.paper import PAPER
 
 ENV = "cheetah-run"
 METHODS = {"masklam": "MaskLAM@GT", "lapo": "LAPO"}
+BASELINES = {"laom_labels": "LAOM-Labels", "laof": "LAOF", "lapo_slots": "LAPO-Slots"}
 PAPER_SAMPLES = 18_000_000
 
 

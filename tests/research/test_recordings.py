@@ -11,8 +11,10 @@ from research import edit, python
 import label_actions
 from common.cli import UserError
 from common.data import Dataset
+from common.masks import iou
 from common.robot import action_columns
 from segmentation import weights
+from segmentation.quality import stored_masks
 
 pytestmark = pytest.mark.slow
 
@@ -89,7 +91,11 @@ def test_agent_enters_late(case, capsys):
     case("agent_enters_late")
     python("import_data.py videos takes --name d --size 72 --workers 1")
     python("make_masks.py --env d --resolution 512 --box 44 21 55 64")
-    assert re.findall(r"(\w)\.mp4 \(--frame", capsys.readouterr().out) == ["b", "c"]
+    assert re.findall(r"(\w)\.mp4 \(--frame", capsys.readouterr().out) == ["c"]  # the twin was not prompted
+    masks = stored_masks(Dataset(Path("data"), "d", "train", mask_source="sam"))[0]
+    truth = np.concatenate([np.load(f"takes-truth/{name}.npy") for name in "ab"])
+    assert masks.any(1).tolist() == truth.any((1, 2)).tolist()
+    assert iou(masks, np.packbits(truth).reshape(masks.shape))[masks.any(1)].min() > 0.7
 
 
 @pytest.mark.parametrize("zero", [20, 0])
