@@ -360,6 +360,11 @@ class LatentActionModel(nn.Module):
         self.world_model = WarpModel(*shape) if args.warp else UNet(3, *shape)
         self.flow_decoder = FlowMLP(*shape) if args.warp else UNet(0, *shape)
 
+    def apply(self, function: Callable[[nn.Module], None]) -> LatentActionModel:
+        """A model with a Gaussian z keeps PyTorch's initial weights. From orthogonal ones, the variance diverges."""
+        is_gaussian = any(isinstance(module, GaussianHead) for module in self.modules())
+        return self if is_gaussian and function is orthogonal_init else super().apply(function)
+
     def infer(self, window: Tensor) -> Tensor:
         """The latent action (B, d_z) between the frames o_t and o_{t+1}."""
         return self.idm(window[:, :4] if isinstance(self.idm, FrameCodes) else window[:, 2:4].flatten(1, 2))

@@ -56,3 +56,10 @@ def test_loss_gradient_and_latent_actions(name, double_precision, monkeypatch):
     loss.backward()
     expected = read_json(Path(__file__).with_name("golden_authors.json"))[name]
     assert summary(model, loss, script.encode(model.eval(), batch, args)) == pytest.approx(expected, rel=1e-9)
+
+
+@pytest.mark.parametrize("is_gaussian", [True, False])
+def test_laofs_gaussian_model_keeps_its_initial_weights(is_gaussian):
+    script, _, model, _ = prepare("laof", NARROW["laof"] | {"gaussian_idm": is_gaussian})
+    before = [weight.clone() for weight in model.parameters()]
+    assert all(map(torch.equal, before, model.apply(script.orthogonal_init).parameters())) == is_gaussian
