@@ -3,6 +3,7 @@
 from functools import partial
 from pathlib import Path
 
+import numpy as np
 import pandas as pd
 import pytest
 import timm
@@ -10,8 +11,9 @@ from checkout import ROOT
 from research import python
 
 import label_actions
-from benchmarks import g1, laptop_idm
-from common.cli import read_json
+from benchmarks import g1, g1_edits, laptop_idm
+from common import media
+from common.cli import read_json, write_json
 
 
 @pytest.mark.slow
@@ -44,3 +46,19 @@ def test_the_manuals_figures_are_the_records(method):
     decoded = [cell([run["decoded"]["z"][count] for run in runs]) for count in ("1", "3", "10")]
     assert " | ".join([method, *probed]) in page and " | ".join([f"{method}'s z", *decoded]) in page
     assert probed[0][:4] in (ROOT / "README.md").read_text()
+
+
+def test_the_screen_shows_held_out_clips_in_the_test_split_and_leaves_the_rest(tmp_path, monkeypatch):
+    def gray_video(name, level):
+        g1_edits.write_video(tmp_path / name, [np.full((48, 64, 3), level, np.uint8)] * 3, 10)
+        return tmp_path / name
+
+    write_json(tmp_path / "in/meta/info.json", {"fps": 10})
+    for number in range(5):
+        gray_video(f"in/videos/{number}.mp4", 100)
+    clips = {"train": [gray_video("train.mp4", 20)], "test": [gray_video("test.mp4", 200)]}
+    monkeypatch.setattr(g1_edits, "davis_clips", lambda folder, split: clips[split])
+    g1_edits.main(g1_edits.Args(tmp_path / "in", tmp_path / "out", "screen"))
+    videos = np.array([list(media.frames(path)) for path in sorted(tmp_path.glob("out/videos/*"))])
+    assert videos[..., :20, :].mean((1, 2, 3, 4)) == pytest.approx([20, 20, 20, 20, 200], abs=4)
+    assert videos[..., 20:, :].mean() == pytest.approx(100, abs=4)
