@@ -32,10 +32,9 @@ import tyro
 from torch import Tensor, nn
 
 from common import evaluation, pictures
-from common.missing_data import env_and_presets
 from common.data import Batch, Batches, Dataset, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
-from common.missing_data import make_missing_data
+from common.missing_data import env_and_presets, make_missing_data
 from common.run import Run, read_metrics, seed_update
 from common.tasks import is_meta_world
 from laptop_recipe import cloning, flags

@@ -1,4 +1,4 @@
-"""Copies the G1's LeRobot dataset and edits its videos, for scenes with a distractor or with a hand that leaves the picture.
+"""Copies the G1's LeRobot dataset and edits its videos, so that a distractor plays or the hand leaves the picture.
 
 python -m benchmarks.g1_edits G1-policy-train G1-screen --edit screen
 """

@@ -190,6 +190,7 @@ def start_script() -> None:
 
 def has_switch(argv: list[str], name: str) -> bool:
     """Whether a command line turns a switch on. Its last mention counts."""
+    name = name.replace("-", "_")
     words = (word.replace("-", "_") for word in with_switches(argv, [name]) if word.startswith("--"))
     mentions = [word[2:] for word in words if word[2:] in (name, f"no_{name}")]
     return mentions[-1:] == [name]

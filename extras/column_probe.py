@@ -36,7 +36,7 @@ def changes(dataset: Dataset, t: np.ndarray, steps: int) -> tuple[np.ndarray, np
 
 def with_agent(dataset: Dataset, t: np.ndarray) -> np.ndarray:
     """Those of the transitions t whose two frames both have a mask that is not empty."""
-    return t[dataset.read("masks", t[:, None] + np.arange(2)).numpy().any(2).all(1)]
+    return t[dataset.read("masks", t[:, None] + np.arange(2)).bool().any(2).all(1).numpy()]
 
 
 @dataclass
