@@ -175,7 +175,7 @@ LAPTOP_LAM |= {"raft": "small", "raft_iterations": 2, "flow_transitions": 4000, 
 LAPTOP_LAM |= {"flow_weight": 100.0, "batch_size": 48, "lam_updates": 1300, "lam_lr": 6e-3, "lam_weight_decay": 0.5}
 LAPTOP_LAM |= {"gaussian_idm": False}
 LAPTOP_SUITES: dict[str, Any] = {"dcs": {}, "dmw": {}}
-GPU_GIB = {"dcs": 7, "dmw": 7}  # estimated memory of the defaults; a smaller GPU runs --laptop
+GPU_GIB = {"dcs": 7, "dmw": 8}  # estimated memory of the defaults; a smaller GPU runs --laptop
 
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:

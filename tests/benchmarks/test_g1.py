@@ -46,6 +46,10 @@ def test_the_manuals_figures_are_the_records(method):
     decoded = [cell([run["decoded"]["z"][count] for run in runs]) for count in ("1", "3", "10")]
     assert " | ".join([method, *probed]) in page and " | ".join([f"{method}'s z", *decoded]) in page
     assert probed[0][:4] in (ROOT / "README.md").read_text()
+    runs = read_json(ROOT / "benchmarks/results/g1_screen_cpu.json")["runs"]
+    errors = [run["trained_columns"] for run in runs if f"{method.lower()}.py" in run["command"]]
+    composited = [cell([each[target] for each in errors]) for target in ("action", "4-step change")]
+    assert len(errors) == 3 and " | ".join([method, *composited]) in page
 
 
 def test_the_screen_shows_held_out_clips_in_the_test_split_and_leaves_the_rest(tmp_path, monkeypatch):
