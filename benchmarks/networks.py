@@ -75,6 +75,7 @@ def draw(record: dict[str, Any], path: Path) -> None:
     axis.set_xticks(list(ticks), list(ticks.values()))
     axis.set_yticks([0.1, 0.2, 0.3, 0.5, 1, 2])
     axis.yaxis.set_major_formatter("{x:g}")
+    axis.set_ylim(0.1, 2.2)
     axis.minorticks_off()
     figure.legend(handles=shown, loc="outside lower center", ncols=4, frameon=False)
     pictures.save(figure, path)

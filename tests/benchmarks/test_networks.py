@@ -52,3 +52,6 @@ def test_the_manuals_figures_are_the_records():
         assert f"{last['samples']:,} samples" in results
         assert f"| {name} | {trained['nmse']:.3f} | {trained['nmse_without_future']:.3f} |" in results
         assert f"| {first['loss']:.4f} | {first['nmse']:.2f} | {first['background_share']:.2f} |" in reproduce
+    for script, name in networks.BASELINES.items():
+        before, after = (record[script][state]["nmse"] for state in ("untrained", "trained"))
+        assert f"| {name} | {before:.2f} | {after:.2f} |" in results
