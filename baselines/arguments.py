@@ -45,7 +45,7 @@ class BaselineArgs:
 
 
 @dataclass
-class Args(flags.RunFlags, BaselineArgs):
+class Args(flags.PolicyFlags, flags.RunFlags, BaselineArgs):
     encoder: Literal["impala", "strided", "patch"] = field(default="impala", kw_only=True)
     """impala: the paper's; strided: that of linear_lam.py, with its augmentation; patch: the methods' cheap networks,
     and their policy of --decode-first"""
@@ -104,6 +104,6 @@ def task_defaults(env: str, quick: bool, laptop: bool = False) -> dict[str, Any]
     if quick and is_meta_world(env):
         changes |= QUICK_DMW
     if laptop:
-        preset = flags.preset(env, {}, {}, globals(), flags.REVISION)
+        preset = flags.policy_preset(env) | flags.preset(env, {}, {}, globals(), flags.REVISION)
         changes |= {name: value for name, value in preset.items() if hasattr(Args, name)}
     return changes

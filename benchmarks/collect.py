@@ -18,6 +18,7 @@ from trained.loading import find_run
 from trained.outputs import output_folder
 
 METRICS = ("core_minutes", "dead", "untrained", "trained", "slots", "slot_overlap", "policy-", "idm-", "decoder-")
+METRICS += ("relabelled-",)
 EVALUATIONS = {"probes": "probes*.json", "rollouts": "policy-*.json"}
 
 

@@ -5,6 +5,7 @@ networks.py       its networks of stage 1; laof_networks.py has LAOF's, and keyp
 part_motion.py    an IDM that measures the motion of learned parts
 policy.py         its policy, and stages 2 and 3 with --decode-first
 cloning.py        the batches of these stages
+relabelling.py    the data of --relabel-rounds, which corrects the inferred actions
 foreground.py     the policy's input with --policy-mask
 frame_cache.py    a frozen network's outputs, computed once for LAOF and LAPO-Slots
 blocks.py         the paper's building blocks, for callers that have none

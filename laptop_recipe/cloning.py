@@ -16,12 +16,18 @@ from common import evaluation
 from common.cli import UserError
 from common.data import NO_LABELS, Batch, Batches, Dataset, ahead, open_split, random_rows
 from common.tasks import TASKS, is_meta_world
+from laptop_recipe.flags import policy_flags
 
 OFFSETS = (-3, -1, 0, 1, 2, 4)  # of the latent actions that the decoder sees: a torque shows in the steps after it
 NEARBY = (0, -8, -4, -2, -1, 1, 2, 4, 8)  # of the actions that --pretrain-encoder predicts from a frame
 CLIP_STEPS = 16  # the default of --clip-steps
 CHUNK = 4096  # transitions that are decoded at once
 RARE = 0.01  # share of the frames in which the agent may leave the cropped region, on each side
+
+
+def has_dcs_preset(args: Any) -> bool:
+    """Whether this is --laptop on the Control Suite, which sets the flags of the masked policy."""
+    return args.laptop and args.env in TASKS and not is_meta_world(args.env)
 
 
 def check(args: Any, is_used: bool, switch: str) -> None:
@@ -34,6 +40,13 @@ def check(args: Any, is_used: bool, switch: str) -> None:
     if not is_used and (args.crop or args.policy_batch_size or args.history != evaluation.HISTORY):
         neutral = f"--no-crop --history {evaluation.HISTORY} --policy-batch-size None"
         raise UserError(f"--crop, --history and --policy-batch-size need {switch}; without it, give {neutral}")
+    added = policy_flags(args)
+    if added.relabel_rounds < 0:
+        raise UserError(f"--relabel-rounds {added.relabel_rounds}: must be at least 0")
+    if added.relabel_rounds and not (args.pretrain_encoder or has_dcs_preset(args)):
+        raise UserError("--relabel-rounds needs --pretrain-encoder")
+    if added.find_floor and not (args.policy_mask or has_dcs_preset(args)):
+        raise UserError("--find-floor needs --policy-mask")
     if is_used or args.laptop:  # the preset sets the flags below
         return
     if (args.clip_steps, args.policy_shift) != (CLIP_STEPS, 0):
@@ -47,8 +60,7 @@ def open_train_split(args: Any, fields: Iterable[str]) -> Dataset:
 
     Where --policy-mask is part of the preset, it is switched off in `args` instead.
     """
-    is_preset = args.laptop and args.env in TASKS and not is_meta_world(args.env)
-    needs_masks = args.crop or (args.policy_mask and not is_preset)
+    needs_masks = args.crop or (args.policy_mask and not has_dcs_preset(args))
     dataset = open_split(args, "train", [*fields, "masks"] if needs_masks else fields)
     if args.policy_mask and not dataset.has_masks:
         print(f"{dataset.folder} has no {args.mask_source} masks, so this run has --no-policy-mask")
@@ -73,7 +85,7 @@ class Latents:
         self.z = evaluation.outputs(encode, windows, fields, dataset.transitions, device, progress="latent actions")
 
     def around(self, t: np.ndarray) -> Tensor:
-        """Those at OFFSETS from the transitions t, or the nearest ones of the episode: (N, len(OFFSETS) d_z)."""
+        """The latent actions at OFFSETS from each transition t, within its episode: (N, len(OFFSETS) d_z)."""
         rows = np.searchsorted(self.dataset.transitions, self.dataset.around(t, OFFSETS), "right") - 1
         return self.z[rows].flatten(1)
 
@@ -157,6 +169,15 @@ def clips(dataset: Dataset, actions: np.ndarray, args: Any, device: torch.device
     return ahead(load, itertools.count(start), device)
 
 
+@torch.no_grad()
+def encode_frames(
+    encode: Callable[[Tensor], Tensor], dataset: Dataset, frames: np.ndarray, args: Any, device: torch.device
+) -> Tensor:
+    """The codes (N, C) that a policy's encoder gives to the frames with these sorted numbers."""
+    chunks = tqdm(np.array_split(frames[:, None], -(-len(frames) // 128)), "codes", unit="batch", disable=None)
+    return torch.cat([encode(policy_frames(dataset, chunk, args).to(device))[:, 0] for chunk in chunks])
+
+
 def frozen_codes(
     encode: Callable[[Tensor], Tensor], dataset: Dataset, actions: np.ndarray, args: Any, device: torch.device
 ) -> Batches:
@@ -164,9 +185,7 @@ def frozen_codes(
     known = np.flatnonzero(~np.isnan(actions[:, 0]))
     history = dataset.around(known, range(1 - args.history, 1))
     frames, rows = np.unique(history, return_inverse=True)
-    with torch.no_grad():
-        chunks = tqdm(np.array_split(frames[:, None], -(-len(frames) // 128)), "codes", unit="batch", disable=None)
-        codes = torch.cat([encode(policy_frames(dataset, chunk, args).to(device))[:, 0] for chunk in chunks])
+    codes = encode_frames(encode, dataset, frames, args, device)
     table = {"rows": torch.from_numpy(rows.reshape(history.shape)), "action": torch.from_numpy(actions[known, None])}
 
     def batches(start: int) -> Iterator[Batch]:

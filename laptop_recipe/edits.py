@@ -20,7 +20,7 @@ from common.arguments import PRESETS, given_fields
 from common.run import FREE, releases
 from common.run.own_modules import parse
 from common.run.pieces import DEFINITIONS, branches, piece_digest, pieces, settings
-from laptop_recipe.flags import RECIPE_FLAGS, LaptopFlags, RunFlags
+from laptop_recipe.flags import RECIPE_FLAGS, LaptopFlags, PolicyFlags, RunFlags
 
 # What a script assigns in any case, and the flag with which that has no effect.
 REPLACED_BY = {"policy": "decode_first", "decoder": "decode_first", "(CURRENT, NEXT, LATER)": "frame_codes"}
@@ -106,8 +106,8 @@ def unused_settings(script: Path, args: Any) -> Iterator[str]:
         elif name in vars(args) and piece_digest(name) in released:
             with contextlib.suppress(ValueError):  # no literal
                 if ast.literal_eval(piece[0]) != vars(args)[name]:
-                    owner = " (a flag of laptop_recipe/flags.py)" * (
-                        hasattr(LaptopFlags, name) or hasattr(RunFlags, name)
+                    owner = " (a flag of laptop_recipe/flags.py)" * any(
+                        hasattr(shared, name) for shared in (LaptopFlags, PolicyFlags, RunFlags)
                     )
                     yield f"{line}, where it is {vars(args)[name]}{owner}"
 

@@ -1,7 +1,7 @@
 """The flags that each script's Args inherits, and the preset --laptop.
 
 Users' copies inherit them too, and may have any other name as a field. So a new setting becomes a field of the scripts,
-which pass it as a parameter.
+which pass it as a parameter, or of a new class that released copies do not inherit.
 """
 
 from __future__ import annotations
@@ -81,8 +81,28 @@ class LaptopFlags:
     """the action decoder, and the policy of --decode-first, have a squared error that ignores overshooting -1 and 1"""
 
 
+@dataclass(kw_only=True)
+class PolicyFlags:
+    """Further parts of the recipe's policy. Copies of the scripts up to 0.31.0 do not inherit them."""
+
+    find_floor: bool = False
+    """with --policy-mask: reduce the scenery to the floor, and show all of it even if its color changes"""
+    relabel_rounds: int = 0
+    """with --pretrain-encoder: how often an IDM on the encoder's codes corrects the inferred actions"""
+
+
+def policy_flags(args: Any) -> PolicyFlags:
+    """The arguments if they inherit these flags, or else the defaults: a field of the same name is the user's own."""
+    return args if isinstance(args, PolicyFlags) else PolicyFlags()
+
+
+def policy_preset(env: str) -> dict[str, Any]:
+    """What --laptop changes in the PolicyFlags on a task."""
+    return {"find_floor": True, "relabel_rounds": 3} if env in TASKS and TASKS[env].suite == "dcs" else {}
+
+
 # With those of stage 1, which only some scripts declare.
-RECIPE_FLAGS = {field.name for field in fields(LaptopFlags)}
+RECIPE_FLAGS = {field.name for field in (*fields(LaptopFlags), *fields(PolicyFlags))}
 RECIPE_FLAGS |= {"warp", "frame_codes", "predict_later", "lam_size", "lam_weight_decay", "idm_mask", "part_motion"}
 RECIPE_FLAGS |= {"flow_transitions", "dino_blocks", "standardize_features", "latent_gelu", "keypoint_flow"}
 

@@ -25,6 +25,10 @@ if TYPE_CHECKING:  # segmentation/ is imported on first use: a run of the paper'
 COLOR_BINS = 16**3
 SCENERY_EPISODES, SCENERY_FRAMES = 100, 25  # in which colors are counted; frames of each episode
 RARE_COLOR = 5e-5  # share of an episode's pixels, below which a color hardly counts
+FLOOR_FRAMES, FLOOR_ITERATIONS = 1000, 3
+FLOOR_PRIOR = 100  # pixels outside the floor that are added to each color's count, so that a rare color stays dark
+SHARED_COLOR = 0.25  # the value of `scenery` above which the episodes share a color
+FLOOR_REGION = 0.4  # the share of floor colors around a pixel above which it belongs to the floor
 SEGMENTER_FRAMES, SEGMENTER_UPDATES = 2000, 1500
 
 
@@ -43,6 +47,27 @@ def scenery(dataset: Dataset) -> Tensor:
         shares.append(bins.bincount(minlength=COLOR_BINS) / len(bins))
     low, high = torch.stack(shares).quantile(torch.tensor([0.15, 0.85]), dim=0)
     return low / (high + RARE_COLOR)
+
+
+def floor_colors(dataset: Dataset) -> Tensor:
+    """How surely each color shows the floor, (COLOR_BINS,) from 0 to 1. The policy sees this with --find-floor.
+
+    The color distractor moves the floor between bins, so `scenery` marks it in patches. This starts from the pixels
+    without texture whose color is near one of those, and then alternates between the floor's colors and its regions.
+    """
+    index = dataset.some(FLOOR_FRAMES)[:, None]
+    frames = dataset.read("frames", index)[:, 0]
+    is_background = unpack_masks(dataset.read("masks", index), dataset.image_size)[:, 0, 0] == 0
+    bins = color_bins(F.pad(frames, (0, 1)).view(torch.int32))[..., 0]
+    totals = bins[is_background].bincount(minlength=COLOR_BINS) + FLOOR_PRIOR
+
+    is_flat = F.pad(frames.short().diff(dim=2).abs().amax(-1) <= 1, (1, 0))
+    is_shared = F.max_pool3d(scenery(dataset).view(1, 16, 16, 16), 3, stride=1, padding=1).flatten() > SHARED_COLOR
+    is_floor = is_flat & is_shared[bins]
+    for _ in range(FLOOR_ITERATIONS):
+        shares = bins[is_floor & is_background].bincount(minlength=COLOR_BINS) / totals
+        is_floor = F.avg_pool2d(shares[bins], 5, stride=1, padding=2, count_include_pad=False) > FLOOR_REGION
+    return shares.square()  # this dims the colors that the clips have too
 
 
 def with_masks_of(segmenter: Student, dataset: Dataset) -> Dataset:

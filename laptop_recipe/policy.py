@@ -13,13 +13,14 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from common import evaluation
-from common.data import Batch, Batches, Dataset, normalise
+from common.data import Batch, Batches, Dataset, normalise, random_rows
 from common.device import get_device
 from common.run import Run
-from laptop_recipe import cloning
+from laptop_recipe import cloning, relabelling
 from laptop_recipe.cloning import Latents
 from laptop_recipe.edits import print_networks
-from laptop_recipe.foreground import Foreground
+from laptop_recipe.flags import policy_flags
+from laptop_recipe.foreground import Foreground, floor_colors
 from laptop_recipe.overrides import build, script_part
 
 STAGES = ("decode_videos", "clone_actions")
@@ -74,6 +75,17 @@ class HistoryPolicy(nn.Module):
         return self(frames)[:, -1]
 
 
+def action_loss(args: Any, network: Callable[[Tensor], Tensor], field: str, batch: Batch) -> dict[str, Tensor]:
+    """The error of the actions that a network predicts from a field of the batch. Actions that are NaN do not count."""
+    predicted, is_known = network(batch[field]).float(), ~batch["action"].isnan()
+    action = batch["action"].nan_to_num()
+    if args.censored_loss:
+        errors = (cloning.censor(predicted, action) - action).square()
+    else:
+        errors = F.smooth_l1_loss(predicted, action, reduction="none", beta=0.2)
+    return {"loss": (errors * is_known).sum() / is_known.sum()}
+
+
 @dataclass
 class DecodeFirst:
     """The two stages, made of a script's networks and functions. The baselines have no `train_decoder`."""
@@ -125,26 +137,62 @@ class DecodeFirst:
         print_networks(policy=policy)
         if policy.foreground:
             train_set = policy.foreground.fit(train_set, run.dir / "segmenter.pt", args.policy_updates)
-
-        def loss(network: Callable[[Tensor], Tensor], field: str, batch: Batch) -> dict[str, Tensor]:
-            predicted, is_known = network(batch[field]).float(), ~batch["action"].isnan()
-            action = batch["action"].nan_to_num()
-            if args.censored_loss:
-                errors = (cloning.censor(predicted, action) - action).square()
-            else:
-                errors = F.smooth_l1_loss(predicted, action, reduction="none", beta=0.2)
-            return {"loss": (errors * is_known).sum() / is_known.sum()}
+            if policy_flags(args).find_floor:
+                policy.foreground.scenery.copy_(floor_colors(train_set))
 
         args = replace(args, batch_size=args.policy_batch_size or args.batch_size)
         if args.pretrain_encoder:
-            single, nearby = replace(args, history=1), cloning.nearby_actions(train_set, actions)
-            pretrained = self.policy(single, policy.box, nearby.shape[1]).apply(self.init).to(device)
-            pretrained.foreground, pretrained.encoder = policy.foreground, policy.encoder
-            batches: Batches = partial(cloning.clips, train_set, nearby, single, device)
-            self.train(run, args, f"policy-encoder-{count}", pretrained, partial(loss, pretrained, "frames"), batches)
+            actions = self.train_encoder(run, args, count, policy, actions, train_set)
             batches = cloning.frozen_codes(policy.eval().encode, train_set, actions, args, device)
-            self.train(run, args, f"policy-{count}", policy, partial(loss, policy.head, "codes"), batches)
+            loss = partial(action_loss, args, policy.head, "codes")
         else:
             batches = partial(cloning.clips, train_set, actions, args, device)
-            self.train(run, args, f"policy-{count}", policy, partial(loss, policy, "frames"), batches)
+            loss = partial(action_loss, args, policy, "frames")
+        self.train(run, args, f"policy-{count}", policy, loss, batches)
         run.evaluate(count, partial(evaluation.rollout, policy.act, test_set, args, device))
+
+    def train_encoder(
+        self, run: Run, args: Any, count: int, policy: HistoryPolicy, actions: np.ndarray, train_set: Dataset
+    ) -> np.ndarray:
+        """Trains the policy's encoder on single frames. Returns the actions, corrected by any --relabel-rounds."""
+        device = get_device(args.device)
+        args = replace(args, history=1)
+        nearby = cloning.nearby_actions(train_set, actions)
+        network = self.policy(args, policy.box, nearby.shape[1]).apply(self.init).to(device)
+        network.foreground, network.encoder = policy.foreground, policy.encoder
+        loss = partial(action_loss, args, network, "frames")
+
+        rounds = policy_flags(args).relabel_rounds
+        labelled = train_set.labelled(count, args.seed) if rounds else train_set.transitions
+        inferred = relabelling.inferred_transitions(actions, labelled)
+        if not rounds or not len(inferred):
+            batches: Batches = partial(cloning.clips, train_set, nearby, args, device)
+            self.train(run, args, f"policy-encoder-{count}", network, loss, batches)
+            return actions
+
+        updates = args.policy_updates or run.updates_in_epochs("policy", args.policy_epochs, args.batch_size)
+        idm_args = replace(args, **relabelling.idm_settings(count, updates))
+        before = actions
+        for number in range(rounds):
+            name = f"{count}-round{number + 1}"
+            # Each round has its share of the updates, and batches of its own.
+            round_args = replace(args, policy_updates=-(-updates // rounds), seed=args.seed * rounds + number)
+            batches = partial(cloning.clips, train_set, nearby, round_args, device)
+            self.train(run, round_args, f"policy-encoder-{name}", network, loss, batches)
+            codes = cloning.encode_frames(network.eval().encode, train_set, np.arange(len(actions)), args, device)
+            inputs = relabelling.idm_inputs(codes, train_set, labelled)
+            idm = self.train_code_idm(run, idm_args, f"policy-idm-{name}", inputs, torch.from_numpy(actions[labelled]))
+            actions = relabelling.corrected(actions, inferred, idm, codes, train_set)
+            nearby = cloning.nearby_actions(train_set, actions)
+        run.once(f"relabelled-{count}", lambda: relabelling.errors(before, actions, inferred, train_set))
+        return actions
+
+    def train_code_idm(self, run: Run, args: Any, stage: str, codes: Tensor, actions: Tensor) -> nn.Module:
+        """Trains a new MLP from the codes around the labelled transitions (N, ...) to their actions (N, A)."""
+        torch.manual_seed(args.seed)
+        idm = nn.Sequential(nn.BatchNorm1d(codes.shape[1]), self.decoder_class(codes.shape[1], actions.shape[1]))
+        idm.apply(self.init).to(codes.device)
+        rows = {"codes": codes, "action": actions}
+        batches = partial(random_rows, rows, batch_size=args.batch_size, seed=args.seed, device=codes.device)
+        self.train(run, args, stage, idm, partial(action_loss, args, idm, "codes"), batches)
+        return idm.eval()

@@ -106,6 +106,7 @@ def test_cheap_networks_in_the_papers_order(data_dir, tmp_path):
         ("masklam", f"{DECODE_FIRST} {SHORT}"),
         ("masklam", f"{DECODE_FIRST} {SHORT} {tiny_runs.SINGLE_FRAMES}"),
         ("masklam", f"{DECODE_FIRST} {SHORT} {tiny_runs.MASKED}"),
+        ("masklam", f"{DECODE_FIRST} {SHORT} {tiny_runs.RELABELLED}"),
         ("baselines.bc", f"{CLIPS} --policy-updates 2"),
         ("baselines.bc", f"{CLIPS} --policy-updates 2 {tiny_runs.MASKED}"),
         ("baselines.idm", f"{CLIPS} --policy-updates 2 --idm-updates 2 --input-mask"),
@@ -128,11 +129,15 @@ def test_only_the_labelled_actions_count(script, flags, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("networks", ["", f"{tiny_runs.MOTION} --idm-mask {tiny_runs.SINGLE_FRAMES}", tiny_runs.MASKED])
+@pytest.mark.parametrize(
+    "networks", ["", f"{tiny_runs.MOTION} --idm-mask {tiny_runs.SINGLE_FRAMES}", tiny_runs.MASKED, tiny_runs.RELABELLED]
+)
 def test_a_killed_run_ends_with_the_same_bits(networks, data_dir, tmp_path):
-    schedule = "--lam-updates 4 --decoder-updates 4 --policy-updates 4"
+    schedule = "--lam-updates 4 --decoder-updates 4 --policy-updates 8"
     flags = f"--env planted --data-dir {data_dir} {DECODE_FIRST} {networks} {schedule} --cpu-bfloat16"
     stages = ("lam", "decoder-100", *["policy-encoder-100"] * (networks == tiny_runs.MASKED), "policy-100")
+    if networks == tiny_runs.RELABELLED:
+        stages = ("policy-idm-100-round1", "policy-encoder-100-round2", "policy-100")
     for name in ("whole", "killed"):
         (tmp_path / name).mkdir()
     for stage in stages:

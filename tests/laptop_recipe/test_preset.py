@@ -19,7 +19,7 @@ import masklam
 from benchmarks.records import FORMER_LAM, with_former_preset
 from common import evaluation
 from common.cli import UserError, read_json, write_json
-from laptop_recipe import progress
+from laptop_recipe import flags, progress
 
 ENVS = ("cheetah-run", "walker-run", "push")
 CHEETAH = read_json(ROOT / "pretrained/masklam-cheetah/args.json")  # of the recorded `make cheetah`
@@ -75,7 +75,7 @@ def test_a_released_copy_keeps_its_defaults(script, released):
 def test_the_flags_of_the_former_preset_give_it(script, env, released):
     _, *words = with_former_preset(f"{script}.py --laptop", env).split()
     former = replace(released(script)["defaults"](env, False, True), compile=False)
-    assert vars(parsed(importlib.import_module(script), env, words)) == vars(former)
+    assert vars(parsed(importlib.import_module(script), env, words)) == vars(former) | vars(flags.PolicyFlags())
     assert all(each in (ROOT / "docs/upgrading.md").read_text() for each in FORMER_LAM.values())
 
 
