@@ -72,7 +72,7 @@ def best_slot(ranking: Any) -> float | None:
 
 
 def action_nmse(result: dict[str, Any], labels: int) -> float | None:
-    """The test NMSE of the decoder or supervised IDM whose actions a policy cloned, if it had one."""
+    """The test NMSE of the decoder or supervised IDM that gave a policy its actions, before any relabelling."""
     return result.get(f"decoder-{labels}", result.get(f"idm-{labels}", {})).get("nmse")
 
 

@@ -2,14 +2,18 @@
 
 import dataclasses
 import importlib
+import subprocess
+import sys
 from unittest import mock
 
 import h5py
 import numpy as np
+import old_versions
 import planted
 import pytest
 import tiny_runs
 import torch
+from checkout import ROOT
 from preset_runs import METHODS
 
 import masklam
@@ -27,7 +31,7 @@ def run(script, folder, words):
 
 
 def test_the_policy_clones_corrected_actions_and_keeps_its_labels(tmp_path, monkeypatch):
-    dataset = Dataset(planted.write(tmp_path / "data", train=40, test=2, size=16, plain=True), "planted", "train")
+    dataset = Dataset(planted.write(tmp_path / "data", train=100, test=2, size=16, plain=True), "planted", "train")
     rng = np.random.default_rng(0)
 
     def noisy(network, split, t, device):
@@ -39,16 +43,16 @@ def test_the_policy_clones_corrected_actions_and_keeps_its_labels(tmp_path, monk
         folder = run(
             "baselines.idm",
             tmp_path,
-            "--num-labels 500 --idm-updates 1 --policy-updates 200 --policy-lr 3e-3 --relabel-rounds 2",
+            "--num-labels 2000 --idm-updates 1 --policy-updates 120 --policy-lr 3e-3 --relabel-rounds 2",
         )
-    cloned, true, labelled = head_data.call_args.args[2], dataset.rows["action"], dataset.labelled(500, 1)
+    cloned, true, labelled = head_data.call_args.args[2], dataset.rows["action"], dataset.labelled(2000, 1)
     others = np.setdiff1d(dataset.transitions, labelled)
     error = np.square(cloned - true)[others].mean() / np.nanvar(true, axis=0).mean()
     assert error < 0.4  # averaging twice with a constant would give 0.625
     assert np.array_equal(cloned[labelled], true[labelled]) and np.array_equal(np.isnan(cloned), np.isnan(true))
-    reported = read_json(folder / "result.json")["relabelled-500"]
+    reported = read_json(folder / "result.json")["relabelled-2000"]
     assert reported == {"nmse": pytest.approx(error, rel=0.01), "nmse_before": pytest.approx(1, abs=0.15)}
-    assert torch.load(folder / "policy-500.pt")["model"]["encoder.0.layers.0.num_batches_tracked"] == 200
+    assert torch.load(folder / "policy-2000.pt")["model"]["encoder.0.layers.0.num_batches_tracked"] == 120
 
 
 def test_behavior_cloning_still_learns_from_its_labels_alone(data_dir, tmp_path):
@@ -105,3 +109,15 @@ def test_flags_without_an_effect_are_refused(changes, message):
 def test_a_released_copys_field_of_the_same_name_stays_its_own():
     copied = dataclasses.make_dataclass("Args", [("relabel_rounds", int, 7)], bases=(flags.LaptopFlags,))
     assert flags.policy_flags(copied()).relabel_rounds == 0
+
+
+@pytest.mark.slow
+def test_a_run_from_before_these_flags_resumes_with_a_command_that_switches_them_off(tmp_path):
+    """`make cheetah` and the benchmarks give such commands."""
+    (planted.write(tmp_path / "data", train=8, test=2, size=16) / "planted").rename(tmp_path / "data/cheetah-run")
+    words = "--laptop --device cpu --lam-updates 1 --decoder-updates 1 --policy-updates 1 --num-labels 50".split()
+    released = old_versions.export("43779bb", tmp_path / "released")
+    for checkout, more in ((released, "--stages lam"), (ROOT, "--no-find-floor --relabel-rounds 0")):
+        subprocess.run([sys.executable, checkout / "masklam.py", *more.split(), *words], cwd=tmp_path, check=True)
+    (result,) = map(read_json, tmp_path.glob("runs/masklam/*/*/seed1/result.json"))
+    assert "policy-50" in result and "find_floor" not in result["args"]
