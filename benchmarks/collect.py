@@ -17,8 +17,8 @@ from common.run import read_metrics
 from trained.loading import find_run
 from trained.outputs import output_folder
 
-METRICS = ("core_minutes", "dead", "untrained", "trained", "slots", "slot_overlap", "policy-", "idm-", "decoder-")
-METRICS += ("relabelled-",)
+METRICS: tuple[str, ...] = ("core_minutes", "dead", "untrained", "trained", "slots", "slot_overlap")
+METRICS += ("policy-", "idm-", "decoder-", "relabelled-")
 EVALUATIONS = {"probes": "probes*.json", "rollouts": "policy-*.json"}
 
 
