@@ -79,7 +79,8 @@ def test_each_stage_is_one_graph_that_inductor_lowers(script, preset, flags, tas
     compile_with(backend, monkeypatch)
     planted.write(Path("data"), train=4, test=2, size=TASKS[task].image_size if task in TASKS else 32)
     preset_runs.run(script, preset, task, f"--compile {flags}")
-    assert len(graphs) == len(read_json(next(Path("runs").rglob("seed1/result.json")))["stages"])
+    stages = read_json(next(Path("runs").rglob("seed1/result.json")))["stages"]
+    assert len(graphs) == len({stage.partition("-round")[0] for stage in stages})  # the rounds share their graphs
 
 
 def test_in_tests_a_failure_is_an_error(data_dir, monkeypatch):
@@ -112,4 +113,4 @@ def test_the_readmes_command_with_the_real_compiler():
     flags += " --lam-lr 1e-6 --decoder-lr 1e-6 --policy-lr 1e-6"  # else Adam amplifies rounding for the next stage
     subprocess.run([sys.executable, ROOT / "masklam.py", *flags.split(), "--compile"], check=True)
     python(f"masklam.py {flags} --no-compile --runs-dir eager")
-    assert len(losses()) == 4 and losses() == pytest.approx(losses("eager"), rel=0.01)
+    assert len(losses()) == 9 and losses() == pytest.approx(losses("eager"), rel=0.01)

@@ -34,7 +34,7 @@ SCRIPTS = {
     "baselines.idm": (2, ""),
 }
 LAPTOP = {
-    "masklam": (3, f"{tiny_runs.DECODE_FIRST} {tiny_runs.MOTION} --idm-mask --cpu-bfloat16"),
+    "masklam": (7, f"{tiny_runs.DECODE_FIRST} {tiny_runs.MOTION} {tiny_runs.RELABELLED} --idm-mask --cpu-bfloat16"),
     "lapo": (3, f"--encoder patch {tiny_runs.MOTION} --no-warp"),
     "laom_labels": (3, "--encoder patch --frame-codes --lam-size 16 --lam-labels 100"),
     "baselines.bc": (2, f"{tiny_runs.CLIPS} {tiny_runs.MASKED}"),
