@@ -43,8 +43,8 @@ def check(args: Any, is_used: bool, switch: str) -> None:
     added = policy_flags(args)
     if added.relabel_rounds < 0:
         raise UserError(f"--relabel-rounds {added.relabel_rounds}: must be at least 0")
-    if added.relabel_rounds and not (args.pretrain_encoder or has_dcs_preset(args)):
-        raise UserError("--relabel-rounds needs --pretrain-encoder")
+    if added.relabel_rounds and not (is_used and args.pretrain_encoder):
+        raise UserError(f"--relabel-rounds needs --pretrain-encoder and {switch}")
     if added.find_floor and not (args.policy_mask or has_dcs_preset(args)):
         raise UserError("--find-floor needs --policy-mask")
     if is_used or args.laptop:  # the preset sets the flags below

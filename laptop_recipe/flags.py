@@ -97,8 +97,8 @@ def policy_flags(args: Any) -> PolicyFlags:
 
 
 def policy_preset(env: str) -> dict[str, Any]:
-    """What --laptop changes in the PolicyFlags on a task."""
-    return {"find_floor": True, "relabel_rounds": 3} if env in TASKS and TASKS[env].suite == "dcs" else {}
+    """What --laptop changes in the PolicyFlags on a task. It does not relabel, since scores would then hide z."""
+    return {"find_floor": True} if env in TASKS and TASKS[env].suite == "dcs" else {}
 
 
 # With those of stage 1, which only some scripts declare.

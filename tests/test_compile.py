@@ -35,6 +35,7 @@ OTHER_FLAGS = [
     ("masklam", "laptop", "--idm-mask --stages lam"),
     ("masklam", "laptop", "--keypoint-flow --stages lam"),
     ("masklam", "laptop", "--part-motion --stages lam"),
+    ("masklam", "laptop", "--pretrain-encoder --clip-steps 1 --relabel-rounds 2"),
     ("lapo_slots", "paper", "--cache-gb 0"),
     ("baselines.bc", "quick", "--encoder strided --swap-backgrounds"),
 ]
@@ -111,6 +112,7 @@ def test_the_readmes_command_with_the_real_compiler():
     flags = "--env cheetah-run --mask-source sam --laptop --capture-video --no-cpu-bfloat16 --num-labels 50"
     flags += " --lam-updates 1 --decoder-updates 1 --policy-updates 1 --probe-size 1 --eval-episodes 1 --eval-steps 3"
     flags += " --lam-lr 1e-6 --decoder-lr 1e-6 --policy-lr 1e-6"  # else Adam amplifies rounding for the next stage
+    flags += " --relabel-rounds 1"  # which adds a stage to the four of the preset
     subprocess.run([sys.executable, ROOT / "masklam.py", *flags.split(), "--compile"], check=True)
     python(f"masklam.py {flags} --no-compile --runs-dir eager")
-    assert len(losses()) == 9 and losses() == pytest.approx(losses("eager"), rel=0.01)
+    assert len(losses()) == 5 and losses() == pytest.approx(losses("eager"), rel=0.01)

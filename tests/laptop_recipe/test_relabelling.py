@@ -85,10 +85,10 @@ def test_a_floor_that_moves_and_changes_its_color_is_found_without_the_sky(tmp_p
 
 
 @pytest.mark.parametrize("script", [*METHODS, "baselines.bc", "baselines.idm"])
-def test_all_methods_get_both_on_the_control_suite_alone(script):
+def test_all_methods_find_the_floor_on_the_control_suite_alone(script):
     defaults = importlib.import_module(script).defaults
     preset = defaults("hopper-hop", False, True)
-    assert (preset.find_floor, preset.relabel_rounds) == (True, 3)
+    assert (preset.find_floor, preset.relabel_rounds) == (True, 0)
     for other in (defaults("hopper-hop", False), defaults("push", False, True), defaults("robot", False, True)):
         assert not other.find_floor and not other.relabel_rounds
 
