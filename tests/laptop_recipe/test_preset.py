@@ -124,3 +124,12 @@ def test_the_manual_has_the_recorded_results_of_the_plain_command():
         score = 100 * policy["success_rate"] if env == "push" else policy["return"]
         errors = " | ".join(f"{run[name]['nmse']:.3f}" for name in ("trained", "untrained", f"decoder-{labels}"))
         assert f"| {env} | `{script}` | {errors} | {score:.0f} (" in (ROOT / "docs/results.md").read_text()
+
+
+def test_the_manual_has_the_recorded_returns_of_other_policies():
+    for flag, runs in read_json(ROOT / "benchmarks/results/default_cpu.json")["with_flags"].items():
+        for pair in zip(runs[::2], runs[1::2], strict=True):
+            assert [run["command"].split()[1] for run in pair] == ["masklam.py", "lapo.py"]
+            policies = [run["policy-4000"] for run in pair]
+            cells = ["{:.0f} ({:.0f} to {:.0f})".format(each["return"], *each["return_ci95"]) for each in policies]
+            assert " | ".join([pair[0]["data"]["env"], f"`{flag}`", *cells]) in (ROOT / "docs/results.md").read_text()
