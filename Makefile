@@ -103,8 +103,7 @@ cheetah: check-device
 	    --train-transitions 120000 --test-transitions 10000 --num-videos 64
 	$(BIN)/python masklam.py $(CHEETAH) --runs-dir runs/fixed-camera --mask-source sam --laptop --capture-video \
 	    --idm-mask --latent-dim 1024 --probe-size 2400 --lam-updates 1800 --batch-size 64 --decoder-updates 8000 \
-	    --num-labels 20000 --policy-updates 9000 --eval-envs 10 --no-find-floor \
-	    --seed $(SEED) --device $(DEVICE) $(FLAGS)
+	    --num-labels 20000 --policy-updates 9000 --eval-envs 10 --seed $(SEED) --device $(DEVICE) $(FLAGS)
 
 # Videos of the models in pretrained/: the quick start's cheetahs, and a keypoint policy on push.
 demo: $(INSTALLED)

@@ -221,7 +221,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     dmw = is_meta_world(env)
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
-        changes |= flags.policy_preset(env) | flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals(), flags.REVISION)
+        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals(), flags.REVISION)
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 

@@ -104,6 +104,6 @@ def task_defaults(env: str, quick: bool, laptop: bool = False) -> dict[str, Any]
     if quick and is_meta_world(env):
         changes |= QUICK_DMW
     if laptop:
-        preset = flags.policy_preset(env) | flags.preset(env, {}, {}, globals(), flags.REVISION)
+        preset = flags.preset(env, {}, {}, globals(), flags.REVISION)
         changes |= {name: value for name, value in preset.items() if hasattr(Args, name)}
     return changes

@@ -19,7 +19,7 @@ FORMER_LAM = {
     "dcs": "--latent-dim 1024 --probe-size 2400 --lam-updates 1800 --batch-size 64 --decoder-updates 8000",
     "dmw": "--latent-dim 512 --probe-size 1000 --lam-updates 2000 --decoder-updates 8000",
 }
-FORMER_POLICY = {"dcs": "--num-labels 20000 --policy-updates 9000 --eval-envs 10 --no-find-floor"}
+FORMER_POLICY = {"dcs": "--num-labels 20000 --policy-updates 9000 --eval-envs 10"}
 
 
 def with_former_preset(command: str, env: str) -> str:

@@ -22,23 +22,6 @@ def given_fields(words: Iterable[str]) -> set[str]:
     return {field_name(word) for word in words if word.startswith("--")}
 
 
-def without_fields(words: Iterable[str], names: Collection[str]) -> list[str]:
-    """A command line without the flags that set these fields, and without their values."""
-    kept, is_dropped = [], False
-    for word in words:
-        if word.startswith("--"):
-            is_dropped = field_name(word) in names
-        if not is_dropped:
-            kept.append(word)
-    return kept
-
-
-def switched_off(args: Any) -> set[str]:
-    """The fields that are False or 0, both here and by default. A release without such a field did the same."""
-    names = [field.name for field in dataclasses.fields(args) if isinstance(field.default, int) and not field.default]
-    return {name for name in names if getattr(args, name) == 0}
-
-
 def value_of(words: list[str], name: str, default: Any) -> Any:
     """What a command line gives a field, before the script has parsed it."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)

@@ -25,11 +25,6 @@ CHUNK = 4096  # transitions that are decoded at once
 RARE = 0.01  # share of the frames in which the agent may leave the cropped region, on each side
 
 
-def has_dcs_preset(args: Any) -> bool:
-    """Whether this is --laptop on the Control Suite, which sets the flags of the masked policy."""
-    return args.laptop and args.env in TASKS and not is_meta_world(args.env)
-
-
 def check(args: Any, is_used: bool, switch: str) -> None:
     """UserError for flags of the policy that are out of range, or that would do nothing without `switch`."""
     for name, least in {"history": 1, "policy_batch_size": 1, "clip_steps": 1, "policy_shift": 0}.items():
@@ -45,8 +40,8 @@ def check(args: Any, is_used: bool, switch: str) -> None:
         raise UserError(f"--relabel-rounds {added.relabel_rounds}: must be at least 0")
     if added.relabel_rounds and not (is_used and args.pretrain_encoder):
         raise UserError(f"--relabel-rounds needs --pretrain-encoder and {switch}")
-    if added.find_floor and not (args.policy_mask or has_dcs_preset(args)):
-        raise UserError("--find-floor needs --policy-mask")
+    if added.find_floor and not (is_used and args.policy_mask):
+        raise UserError(f"--find-floor needs --policy-mask and {switch}")
     if is_used or args.laptop:  # the preset sets the flags below
         return
     if (args.clip_steps, args.policy_shift) != (CLIP_STEPS, 0):
@@ -60,7 +55,8 @@ def open_train_split(args: Any, fields: Iterable[str]) -> Dataset:
 
     Where --policy-mask is part of the preset, it is switched off in `args` instead.
     """
-    needs_masks = args.crop or (args.policy_mask and not has_dcs_preset(args))
+    is_preset = args.laptop and args.env in TASKS and not is_meta_world(args.env)
+    needs_masks = args.crop or policy_flags(args).find_floor or (args.policy_mask and not is_preset)
     dataset = open_split(args, "train", [*fields, "masks"] if needs_masks else fields)
     if args.policy_mask and not dataset.has_masks:
         print(f"{dataset.folder} has no {args.mask_source} masks, so this run has --no-policy-mask")

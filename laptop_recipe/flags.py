@@ -83,7 +83,7 @@ class LaptopFlags:
 
 @dataclass(kw_only=True)
 class PolicyFlags:
-    """Further parts of the recipe's policy. Copies of the scripts up to 0.31.0 do not inherit them."""
+    """Options of the recipe's policy. Copies of the scripts up to 0.31.0 do not inherit them."""
 
     find_floor: bool = False
     """with --policy-mask: reduce the scenery to the floor, and show all of it even if its color changes"""
@@ -94,11 +94,6 @@ class PolicyFlags:
 def policy_flags(args: Any) -> PolicyFlags:
     """The arguments if they inherit these flags, or else the defaults: a field of the same name is the user's own."""
     return args if isinstance(args, PolicyFlags) else PolicyFlags()
-
-
-def policy_preset(env: str) -> dict[str, Any]:
-    """What --laptop changes in the PolicyFlags on a task. It does not relabel, since scores would then hide z."""
-    return {"find_floor": True} if env in TASKS and TASKS[env].suite == "dcs" else {}
 
 
 # With those of stage 1, which only some scripts declare.

@@ -25,7 +25,7 @@ import numpy as np
 import torch
 from tqdm import tqdm
 
-from common.arguments import PRESETS, convert_paths, switched_off
+from common.arguments import PRESETS, convert_paths
 from common.cli import (
     UserError,
     atomic_path,
@@ -164,9 +164,8 @@ class Run:
         self.dir = args.runs_dir / self.name / args.env / variant / f"seed{args.seed}"
         settings = fixed_settings(args) | {f"data.{name}": value for name, value in dataset.meta.items()}
         request = Path(script), settings, fixed_settings(default)
-        self.switched_off = switched_off(args)
         if not args.variant:
-            self.dir = find_begun(self.dir, *request, self.switched_off)
+            self.dir = find_begun(self.dir, *request)
         if not run_folder.has_trained(self.dir):
             require_preset(args, default)
         requested = {"script": self.name, "difference": label, "args": dataclasses.asdict(args)}
@@ -175,9 +174,7 @@ class Run:
         self.lock = run_folder.claim(self.dir)
         try:
             # No saved script can replace a program that calls `main`, and a finished run needs none.
-            self.result: dict[str, Any] = (
-                {} if is_the_program(Path(script)) else earlier_result(self.dir, *request, self.switched_off)
-            )
+            self.result: dict[str, Any] = {} if is_the_program(Path(script)) else earlier_result(self.dir, *request)
             if self.result and self.is_finished(args):
                 print(f"{self.dir} was trained by an earlier release. A new --variant trains with the new code.")
                 settings = read_json(self.dir / "args.json")
@@ -223,8 +220,7 @@ class Run:
         run_folder.clear_false_start(self.dir, script)
         saved = self.dir / script.name
         if saved.exists():
-            stored = read_json(self.dir / "args.json") if (self.dir / "args.json").exists() else settings
-            require_same_code(script, saved, self.switched_off - FREE - stored.keys())
+            require_same_code(script, saved)
         advice = f"Go back to them, choose a --variant, or delete {self.dir}."
         keep_settings(self.dir / "args.json", settings, advice, defaults)
         save_code(script, self.dir)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import sys
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -20,13 +20,8 @@ def split_difference(difference: str, names: Iterable[str]) -> list[str]:
     return re.split(f"_(?=no-|input-|latent-tanh|[^_]+=|(?:{flags})(?:_|$))", difference)
 
 
-def earlier_result(
-    folder: Path, script: Path, settings: dict[str, Any], defaults: dict[str, Any], off: Collection[str] = ()
-) -> dict[str, Any]:
-    """A run's result.json, if an earlier release of the script began it for the same request and data; else nothing.
-
-    off: the settings that are switched off, which that release may lack.
-    """
+def earlier_result(folder: Path, script: Path, settings: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
+    """A run's result.json, if an earlier release of the script began it for the same request and data; else nothing."""
     try:
         result, stored = read_json(folder / "result.json"), read_json(folder / "args.json")
     except UserError:
@@ -38,7 +33,6 @@ def earlier_result(
     # A program that calls `main` cannot tell us which of today's defaults it has asked for.
     asked |= given_fields(sys.argv[1:]) & settings.keys() if is_the_program(script) else named
     asked |= {name for name in PRESETS if settings.get(name)}
-    asked -= set(off) - stored.keys()
     settings = json.loads(json.dumps(settings, default=str))  # as they are read back
     is_same = named <= asked and all(stored.get(name) == settings[name] for name in asked)
     return result if is_same and is_updated(script, folder / script.name) else {}
@@ -54,14 +48,11 @@ def asked_for(result: dict[str, Any], script: Path, names: set[str]) -> bool:
     return names - {"seed"} <= given_fields(words)
 
 
-def find_begun(
-    folder: Path, script: Path, settings: dict[str, Any], defaults: dict[str, Any], off: Collection[str] = ()
-) -> Path:
+def find_begun(folder: Path, script: Path, settings: dict[str, Any], defaults: dict[str, Any]) -> Path:
     """The folder of a run without --variant: `folder`, unless an earlier release began the run under another name."""
     if not (folder / "args.json").exists():
         for other in sorted(folder.parents[1].glob(f"*/{folder.name}")):
-            if (result := earlier_result(other, script, settings, defaults, off)) and not result["args"]["variant"]:
-                changed = {name for name in defaults if settings[name] != defaults[name]}
-                if asked_for(result, script, changed - (set(off) - result["args"].keys())):
+            if (result := earlier_result(other, script, settings, defaults)) and not result["args"]["variant"]:
+                if asked_for(result, script, {name for name in defaults if settings[name] != defaults[name]}):
                     return other
     return folder

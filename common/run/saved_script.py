@@ -10,7 +10,6 @@ import sys
 from collections.abc import Collection
 from pathlib import Path
 
-from common.arguments import without_fields
 from common.cli import UserError, atomic_path
 from common.installation import ROOT, installed, is_the_program
 from common.run.own_modules import PACKAGE, RECIPE, modules_of, parse
@@ -88,10 +87,10 @@ def is_updated(script: Path, saved: Path) -> bool:
     return bool(changed) and not edited
 
 
-def require_same_code(script: Path, saved: Path, later_flags: Collection[str] = ()) -> None:
+def require_same_code(script: Path, saved: Path) -> None:
     """Returns if both do the same. Else executes `saved` if only an update lies between them, or raises UserError.
 
-    The environment can ask for `saved` after an edit too. It is not given the `later_flags`, which it does not know.
+    The environment can ask for `saved` after an edit too.
     """
     if script.resolve() == saved.resolve():
         return
@@ -102,7 +101,7 @@ def require_same_code(script: Path, saved: Path, later_flags: Collection[str] = 
     checkout = None if installed() else os.path.relpath(ROOT)
     folders = [checkout, os.path.relpath(sys.path[0] or "."), os.environ.get("PYTHONPATH")]
     python_path = os.pathsep.join(dict.fromkeys(filter(None, folders)))
-    arguments = [str(saved), *without_fields(sys.argv[1:], later_flags)]
+    arguments = [str(saved), *sys.argv[1:]]
     cause = f"{edited[0]} was edited" if edited else f"{changed[0]} was updated"
     if os.environ.get(USE_SAVED_SCRIPT) == "1" or (not edited and is_the_program(script)):
         print(f"{NOTICE} {saved}: {cause} since this run began. A new --variant trains with the new code.", flush=True)

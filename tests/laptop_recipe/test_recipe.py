@@ -42,8 +42,7 @@ def workspace(data_dir, folder, tmp_path, monkeypatch):
 @pytest.mark.parametrize("case", read_json(GOLDEN))
 def test_golden_losses(case, double_precision, monkeypatch):
     monkeypatch.setattr(Dataset, "load", lambda self, name, load=Dataset.load: load(self, name).astype(float))
-    monkeypatch.setitem(masklam.LAPTOP_LAM, "idm_mask", True)  # the defaults of a304826
-    monkeypatch.setattr(flags, "policy_preset", lambda env: {})
+    monkeypatch.setitem(masklam.LAPTOP_LAM, "idm_mask", True)  # the default of a304826
     preset_runs.run(*case.split(":"))
     losses = [line["loss"] for line in read_metrics(next(Path("runs").rglob("seed1")))]
     assert losses == pytest.approx(read_json(GOLDEN)[case], rel=1e-5)

@@ -2,18 +2,14 @@
 
 import dataclasses
 import importlib
-import subprocess
-import sys
 from unittest import mock
 
 import h5py
 import numpy as np
-import old_versions
 import planted
 import pytest
 import tiny_runs
 import torch
-from checkout import ROOT
 from preset_runs import METHODS
 
 import masklam
@@ -85,12 +81,9 @@ def test_a_floor_that_moves_and_changes_its_color_is_found_without_the_sky(tmp_p
 
 
 @pytest.mark.parametrize("script", [*METHODS, "baselines.bc", "baselines.idm"])
-def test_all_methods_find_the_floor_on_the_control_suite_alone(script):
-    defaults = importlib.import_module(script).defaults
-    preset = defaults("hopper-hop", False, True)
-    assert (preset.find_floor, preset.relabel_rounds) == (True, 0)
-    for other in (defaults("hopper-hop", False), defaults("push", False, True), defaults("robot", False, True)):
-        assert not other.find_floor and not other.relabel_rounds
+def test_all_methods_have_both_options_and_the_preset_has_neither(script):
+    preset = importlib.import_module(script).defaults("hopper-hop", False, True)
+    assert flags.policy_flags(preset) is preset and not preset.find_floor and not preset.relabel_rounds
 
 
 @pytest.mark.parametrize(
@@ -109,15 +102,3 @@ def test_flags_without_an_effect_are_refused(changes, message):
 def test_a_released_copys_field_of_the_same_name_stays_its_own():
     copied = dataclasses.make_dataclass("Args", [("relabel_rounds", int, 7)], bases=(flags.LaptopFlags,))
     assert flags.policy_flags(copied()).relabel_rounds == 0
-
-
-@pytest.mark.slow
-def test_a_run_from_before_these_flags_resumes_with_a_command_that_switches_them_off(tmp_path):
-    """`make cheetah` and the benchmarks give such commands."""
-    (planted.write(tmp_path / "data", train=8, test=2, size=16) / "planted").rename(tmp_path / "data/cheetah-run")
-    words = "--laptop --device cpu --lam-updates 1 --decoder-updates 1 --policy-updates 1 --num-labels 50".split()
-    released = old_versions.export("43779bb", tmp_path / "released")
-    for checkout, more in ((released, "--stages lam"), (ROOT, "--no-find-floor --relabel-rounds 0")):
-        subprocess.run([sys.executable, checkout / "masklam.py", *more.split(), *words], cwd=tmp_path, check=True)
-    (result,) = map(read_json, tmp_path.glob("runs/masklam/*/*/seed1/result.json"))
-    assert "policy-50" in result and "find_floor" not in result["args"]

@@ -48,7 +48,6 @@ def workspace(released, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(pictures, "frame_rows", lambda *args: None)
     monkeypatch.setitem(masklam.LAPTOP_LAM, "idm_mask", True)  # the defaults of a304826
-    monkeypatch.setattr("laptop_recipe.flags.policy_preset", lambda env: {})
     monkeypatch.setitem(laof.DCS, "gaussian_idm", False)
     monkeypatch.setitem(lapo_slots.DCS, "gelu_mlp", False)
     for name in ("data", "raft.pth"):
