@@ -155,6 +155,7 @@ MOVED = {
     "laom_labels:CodeHead": "laptop_recipe.networks",
     "laptop_recipe.laof_networks:TRUNKS": "laptop_recipe.blocks",
     "laptop_recipe.networks:TRUNKS": "laptop_recipe.blocks",
+    "laptop_recipe.part_motion:dot": "common.motion",
     "laptop_recipe.policy:ActionDecoder": "laptop_recipe.blocks",
     "laptop_recipe.policy:TRUNKS": "laptop_recipe.blocks",
     "linear_lam:Encoder": "lapo",

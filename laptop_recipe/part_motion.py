@@ -10,7 +10,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from common.masks import resize
+from common.motion import gradient_products, lucas_kanade
 from laptop_recipe.networks import code_mlp, frame_encoder
 
 CODE_DIM = 32
@@ -18,33 +18,6 @@ MOTION_GAIN = 2  # makes motions in pixels about as large as the frame's code
 MASK_GAIN = 3  # lets the mask's edge outweigh the background that moves beside it
 CONTEXT_NOISE = 0.3
 FORECAST_WEIGHT = 0.01
-
-
-def dot(a: Tensor, b: Tensor) -> Tensor:
-    """(a * b).sum(1), with less memory traffic."""
-    total = a[:, 0] * b[:, 0]
-    for channel in range(1, a.shape[1]):
-        total.addcmul_(a[:, channel], b[:, channel])
-    return total
-
-
-def gradient_products(frame: Tensor, following: Tensor) -> Tensor:
-    """xx, xy, yy, xt and yt of the image gradients between frames (B, C, H, W), in cells: (B, 5, H/2, W/2)."""
-    both = (frame + following).div_(4)
-    x = both[..., 1:-1, 2:] - both[..., 1:-1, :-2]
-    y = both[..., 2:, 1:-1] - both[..., :-2, 1:-1]
-    t = frame[..., 1:-1, 1:-1] - following[..., 1:-1, 1:-1]
-    products = torch.stack([dot(x, x), dot(x, y), dot(y, y), dot(x, t), dot(y, t)], dim=1)
-    return resize(F.pad(products, (1, 1, 1, 1)), frame.shape[-1] // 2)
-
-
-def lucas_kanade(products: Tensor, attention: Tensor) -> Tensor:
-    """How many pixels right, then down, each part has moved: (B, 2 parts). attention: (B, parts, cells)."""
-    with torch.autocast(products.device.type, enabled=False):
-        xx, xy, yy, xt, yt = (products.flatten(2) @ attention.transpose(1, 2)).unbind(1)
-    damping = 1e-4 + 0.002 * (xx + yy)  # a plain area shows no motion, and a straight edge none along itself
-    xx, yy = xx + damping, yy + damping
-    return torch.cat([yy * xt - xy * yt, xx * yt - xy * xt], dim=1) / (xx * yy - xy * xy).repeat(1, 2)
 
 
 def block(in_channels: int, channels: int, kernel: int, stride: int, padding: int = 1) -> nn.Sequential:

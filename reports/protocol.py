@@ -28,6 +28,7 @@ PROBE_SIZES = {"benchmark": 300, "grid": 150}
 PART_MOTION = "--part-motion --fdm-scale 2 --batch-size 32 --lam-updates 800"
 ROWS = {
     "silhouettes": f"{CONTROLS} --features silhouettes",
+    "mask-motion": f"{CONTROLS} --features mask-motion",
     "DINOv2": f"{CONTROLS} --features DINOv2",
     "LAPO": f"lapo.py {PART_MOTION}",
     "LAOM-Labels": "laom_labels.py",

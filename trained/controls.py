@@ -1,10 +1,11 @@
-"""The benchmark's controls, which train no network: both probes of random features of silhouettes, or of DINOv2.
+"""The benchmark's controls, which train no network: both probes of silhouettes, of their motion, or of DINOv2.
 
 python -m trained.controls --env cheetah-run --features silhouettes
 """
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
@@ -23,6 +24,7 @@ from common.data import Batch, Dataset, normalise, stored_name
 from common.device import get_device
 from common.evaluation import PAPER_LATENT_DIM, outputs
 from common.masks import resize, unpack_masks
+from common.motion import gradient_products, lucas_kanade
 from common.run import format_metrics, origin, without_nan
 from trained import branches, probes
 
@@ -31,14 +33,17 @@ CODE_DIM = 32
 CODE_SAMPLES = 1500
 RANDOM_FEATURES = 1024
 DINO_SIZE = 112
+MOTION_SIZE = 64  # larger masks are downsampled, as in stage 1 of --laptop
+# An 8 x 8 grid of Gaussian windows gives 128 dimensions. Its reach and their width are in deviations of the mask.
+WINDOWS, GRID_REACH, WINDOW_WIDTH = 8, 1.75, 0.35
 
 
 @dataclass
 class Args:
     env: str = "cheetah-run"
     """a simulated task that has a dataset"""
-    features: Literal["silhouettes", "DINOv2"] = "silhouettes"
-    """the agent's masks, or the patch features of whole frames"""
+    features: Literal["silhouettes", "DINOv2", "mask-motion"] = "silhouettes"
+    """the agent's masks, the patch features of whole frames, or the masks' motion by the Lucas-Kanade method"""
     seed: int = 1
     """of the random features"""
     mask_source: str = "gt"
@@ -55,6 +60,27 @@ class Args:
 
 def silhouettes(batch: Batch) -> Tensor:
     return resize(unpack_masks(batch["masks"][:, 2], batch["frames"].shape[2]), 32).flatten(1)
+
+
+def windows_along(profile: Tensor) -> Tensor:
+    """Gaussian windows (B, WINDOWS, cells) along one axis, placed by the mean and spread of a mask's `profile`."""
+    cells = torch.arange(profile.shape[1], device=profile.device)
+    weights = F.normalize(profile + 1e-6, p=1)  # an empty mask counts as the whole frame
+    offsets = cells - (weights * cells).sum(1, keepdim=True)
+    offsets = offsets / (weights * offsets.square()).sum(1, keepdim=True).sqrt()
+    centers = torch.linspace(-GRID_REACH, GRID_REACH, WINDOWS, device=profile.device)
+    return (-0.5 * ((offsets[:, None] - centers[:, None]) / WINDOW_WIDTH).square()).softmax(2)
+
+
+def mask_motion(batch: Batch) -> Tensor:
+    """A z from the masks alone: how far they move from t to t+k, for k = 1 or 4, in windows around the agent."""
+    size = batch["frames"].shape[2]
+    masks = resize(unpack_masks(batch["masks"][:, 2:], size), min(size, MOTION_SIZE))
+    agent = resize(masks[:, 0], masks.shape[-1] // 2)[:, 0]
+    rows, columns = windows_along(agent.sum(2)), windows_along(agent.sum(1))
+    attention = (rows[:, :, None, :, None] * columns[:, None, :, None, :]).flatten(3).flatten(1, 2)
+    steps = [lucas_kanade(gradient_products(*pair), attention) for pair in itertools.pairwise(masks.unbind(1))]
+    return torch.stack(steps).sum(0)
 
 
 def dino(device: torch.device) -> probes.Encode:
@@ -123,12 +149,17 @@ def main(args: Args, branch_count: int = 2000) -> None:
     segmenter = dataset / f"{stored_name(dataset, args.mask_source, render)}.{render}.pt"
     masks = branches.segment_branches(folder, render, recipe, segmenter, device) if recipe else "gt"
     branched = list(branches.open_branches(folder, render, masks).values())
-    wanted = [(split, split.some(10 * args.probe_size, labelled=True)) for split in splits]
-    wanted += [(split, split.transitions) for split in branched]
-    encode = fit_encoder(dino(device) if args.features == "DINOv2" else silhouettes, wanted, args.seed, device)
+    encode: probes.Encode
+    if args.features == "mask-motion":
+        encode, offset = mask_motion, branches.SPAN
+    else:
+        wanted = [(split, split.some(10 * args.probe_size, labelled=True)) for split in splits]
+        wanted += [(split, split.transitions) for split in branched]
+        features = dino(device) if args.features == "DINOv2" else silhouettes
+        encode, offset = fit_encoder(features, wanted, args.seed, device), 1
 
     metrics = probes.dataset_probes(encode, FIELDS, device, splits, 10 * args.probe_size)
-    metrics = without_nan(metrics | probes.counterfactual_probes(encode, FIELDS, device, branched, trained_offset=1))
+    metrics = without_nan(metrics | probes.counterfactual_probes(encode, FIELDS, device, branched, offset))
     settings = {"row": args.features, "env": args.env, "seed": args.seed}
     write_json(path, settings | origin(Path(__file__), device) | metrics)
     print(f"{path}: {format_metrics(metrics)}")

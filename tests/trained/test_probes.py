@@ -192,3 +192,20 @@ def test_the_silhouettes_get_both_probes(tmp_path, monkeypatch):
     controls.main(controls.Args(device="cpu"), branch_count=20)
     (result,) = map(read_json, Path("runs/controls/cheetah-run").iterdir())
     assert result["ridge_nmse"] < 1 and len(result["counterfactual_k4_per_dimension"]) == 6
+    with mock.patch.object(controls, "mask_motion", wraps=controls.mask_motion) as encode:
+        controls.main(controls.Args(features="mask-motion", device="cpu"), branch_count=20)
+    assert {call.args[0]["masks"].shape[1] for call in encode.call_args_list} == {4, 7}  # k = 1 and k = 4
+    (result,) = map(read_json, Path("runs/controls/cheetah-run").glob("mask-motion*"))
+    assert np.isfinite([result["nmse"], result["counterfactual_k4"]]).all()
+
+
+@pytest.mark.parametrize(("frames", "size", "pixels"), [(4, 64, 1), (7, 64, 4), (7, 128, 2)])
+def test_the_masks_motion_is_measured_in_pixels_from_frame_t_on(frames, size, pixels):
+    masks = np.zeros((3, frames, size, size), bool)  # a square moves right, one moves up, and one clip is empty
+    for t in range(frames):
+        masks[0, t, 8:48, 8 + t : 48 + t] = masks[1, t, 16 - t : 56 - t, 8:48] = True
+    packed = torch.from_numpy(np.packbits(masks.reshape(3, frames, -1), axis=2))
+    right, up, empty = controls.mask_motion({"frames": torch.empty(*masks.shape, 3), "masks": packed}).view(3, 2, 8, 8)
+    assert right[0, 3, 7] == pytest.approx(pixels, rel=0.4) and abs(right[1, 3, 7]) < 0.1
+    assert up[1, 0, 3] == pytest.approx(-pixels, rel=0.4) and abs(up[0, 0, 3]) < 0.1
+    assert not empty.any()
