@@ -3,6 +3,7 @@
     python reproduce.py main-table --env cheetah-run                 # prints a command a line
     python reproduce.py main-table --env cheetah-run --jobs 4        # runs four at a time, one per GPU
     python reproduce.py all --slurm partition=gpu time=48:00:00      # submits them as job arrays
+    python reproduce.py defaults --laptop                            # runs every script's preset, with policies
     python reproduce.py benchmark --laptop                           # runs our benchmark, with both probes
     python reproduce.py all --laptop                                 # runs the paper's at a laptop's size
     python make_figures.py                                           # tables and figures of what is there
@@ -35,7 +36,7 @@ from common.installation import python_command, require_extra
 from common.missing_data import FALLBACK, preset_of
 from common.system import cpu_count
 from common.tasks import TASKS
-from reports import overnight, protocol, protocol_results, recorded
+from reports import defaults, overnight, protocol, protocol_results, recorded
 from reports.flags import DATA_SCRIPTS, SOURCES, by_field, check_flags, flags_for, value_of
 from reports.jobs import Step, check_gpus, job_limits, run_plan
 from reports.jobs import run_here as run_here
@@ -47,6 +48,8 @@ from reports.slurm import JOB as JOB
 from reports.slurm import MAX_ARRAY_SIZE, submit_plan
 from reports.slurm import submit as submit
 from reports.summary import summary
+
+OUR_EXPERIMENTS = (*protocol.EXPERIMENTS, "defaults")
 
 
 @dataclass
@@ -63,9 +66,11 @@ class Args:
             "all",
             "benchmark",
             "grid",
+            "defaults",
         ]
     ]
-    """clean: the main table without distractors; all: each of the paper's; benchmark: ours, which grid tunes"""
+    """clean: the main table without distractors; all: each of the paper's; benchmark: ours, which grid tunes;
+    defaults: each script with --mask-source sam --laptop alone, in the scripts' own folders"""
     env: list[str] = field(default_factory=list)
     """tasks; none: those of the paper's experiment"""
     methods: list[str] = field(default_factory=list)
@@ -138,6 +143,10 @@ def planned_runs(args: Args) -> list[tuple[str, str, int]]:
     """The task, script with flags, and seed of each run of the chosen experiments."""
     if args.experiment in protocol.EXPERIMENTS:
         return protocol.planned_runs(args.experiment, args.env, args.methods, args.seeds)
+    if args.experiment == "defaults":
+        scripts = map(defaults.script_of, args.methods or defaults.ROWS)
+        seeds = range(1, 1 + (SEEDS if args.seeds is None else args.seeds))
+        return list(itertools.product(args.env or defaults.ENVS, scripts, seeds))
     if args.methods and args.experiment not in ("main-table", "clean", "label-budget"):
         raise UserError(f"--methods is for main-table, clean and label-budget; {args.experiment} has its own")
     rows = METHODS | EXTRA_METHODS
@@ -184,6 +193,8 @@ def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
         script, *flags = run.split()
         if flags[:1] == ["--mask-source"]:
             flags[1] = sam_masks(args.data_dir / env, distilled=flags[1] == "sam-distilled")
+        if args.experiment == "defaults":
+            flags = defaults.MASKS
         command = python(script, env, args, "--seed", str(seed), *flags, *passed_on[script])
         name = re.sub(r" --(num-labels|stages)( \w+)+", "", f"{run} --env {env} --seed {seed}")
         name = name.replace(f" {overnight.UNMASKED_IDM}", "")  # the same run as without that flag
@@ -238,6 +249,8 @@ def data_steps(
         words = ["--quick"] if args.quick else []
         if args.experiment in protocol.EXPERIMENTS:
             words = protocol.dataset_flags(args.experiment, env)
+        elif args.experiment == "defaults":
+            words = ["--laptop"]
         elif args.laptop:
             words = overnight.dataset_flags(env, needs_clean="clean" in map(render_of, runs.values()))
         words += ["--backgrounds", args.backgrounds, *for_dataset]
@@ -253,7 +266,7 @@ def data_steps(
                 continue
             distilled = is_distilled(args, settings, runs)
             flags = render_flags(settings, [runs[name] for name in users])
-            may_share = args.laptop and args.experiment not in protocol.EXPERIMENTS
+            may_share = args.laptop and args.experiment not in OUR_EXPERIMENTS
             words = (overnight.mask_flags(env) if may_share else ["--distill"]) if distilled else []
             words += ["--name", masks] if masks != "sam" else []
             words += [] if distilled else with_switches(given.get("compile", []), ["compile"])
@@ -301,12 +314,18 @@ def warn_of_other_data(args: Args, env: str, steps: list[str], further: list[str
             print(f"warning: {env} does not need {script}, so {shlex.join(words)} has no effect", file=sys.stderr)
 
 
+def gigabytes_of(args: Args, env: str) -> float:
+    if args.experiment == "defaults":
+        return defaults.GIGABYTES
+    return overnight.gigabytes(env) if args.laptop else dataset_gigabytes(env, args.quick)
+
+
 def check_disk(args: Args, envs: list[str]) -> None:
     """UserError unless the datasets of these tasks fit together: each of their jobs checks only its own."""
     needed = 0.0
     for env in envs:
         written = sum(path.stat().st_size for path in args.data_dir.glob(f"{env}/*/[0-9]*.h5")) / 1e9
-        needed += max(0, (overnight.gigabytes(env) if args.laptop else dataset_gigabytes(env, args.quick)) - written)
+        needed += max(0, gigabytes_of(args, env) - written)
     folder = args.data_dir.resolve()
     free = shutil.disk_usage(next(path for path in (folder, *folder.parents) if path.exists())).free / 1e9
     if needed > free:
@@ -322,7 +341,7 @@ def print_cost(args: Args, by_task: dict[str, dict[str, str]]) -> None:
     minutes = sum(overnight.core_minutes(each) for step in (*data.values(), *groups) for each in step.commands.values())
     runs = sum(map(len, by_task.values()))
     cores = min(args.jobs or cpu_count(), runs) or 1
-    gigabytes = sum(overnight.gigabytes(env) for env in by_task if f"data_{env}" in data)
+    gigabytes = sum(gigabytes_of(args, env) for env in by_task if f"data_{env}" in data)
     time = f"about {duration(60 * minutes / cores)} on {cores} core{'s' * (cores > 1)}, less if some have finished"
     print(f"Runs: {runs}. Time: {time}. Datasets to make: {gigabytes:.1f} GB.", file=sys.stderr, flush=True)
 
@@ -330,6 +349,9 @@ def print_cost(args: Args, by_task: dict[str, dict[str, str]]) -> None:
 def print_table(args: Args) -> None:
     if args.experiment in protocol.EXPERIMENTS:
         print(f"\n{protocol_results.summary(args.experiment, args.runs_dir, args.env)}")
+        return
+    if args.experiment == "defaults":
+        print(f"\n{defaults.table(defaults.read(args.runs_dir, args.env or defaults.ENVS))}\n\n{defaults.LEGEND}")
         return
     runs = read_runs(args.runs_dir)
     runs = runs[(runs.quick == args.quick) & runs.env.isin(args.env or runs.env)]
@@ -348,9 +370,15 @@ def laptop_defaults(args: Args) -> Args:
     """The arguments with the folders of --laptop, and with a job for each core unless they only ask for a table."""
     if args.quick:
         raise UserError("--laptop and --quick are two presets; take one")
-    is_ours = args.experiment in protocol.EXPERIMENTS
+    is_ours = args.experiment in OUR_EXPERIMENTS
     data_dir = Args.data_dir / args.experiment if is_ours else overnight.DATA_DIR
     runs_dir = Args.runs_dir / args.experiment if is_ours else overnight.RUNS_DIR
+    if args.experiment == "defaults":
+        if args.backgrounds != "synthetic" and (
+            args.backgrounds != Args.backgrounds or "backgrounds" in by_field(sys.argv)
+        ):
+            raise UserError(f"--backgrounds {args.backgrounds}: defaults has the scripts' own synthetic backgrounds")
+        args, data_dir, runs_dir = replace(args, backgrounds="synthetic"), Args.data_dir, Args.runs_dir
     return replace(
         args,
         experiment="main-table" if args.methods and args.experiment == "all" else args.experiment,
@@ -363,7 +391,7 @@ def laptop_defaults(args: Args) -> Args:
 
 def main(args: Args, further: list[str]) -> None:
     convert_paths(args)
-    if args.experiment in protocol.EXPERIMENTS and not args.laptop:
+    if args.experiment in OUR_EXPERIMENTS and not args.laptop:
         raise UserError(f"{args.experiment} is defined for the laptop recipe; add --laptop")
     chooses_jobs = not args.jobs
     args = laptop_defaults(args) if args.laptop else args
@@ -409,7 +437,7 @@ def main(args: Args, further: list[str]) -> None:
     run_plan(data, groups, args.jobs, logs)
     if args.table:
         print_table(args)
-    if args.laptop and args.experiment not in protocol.EXPERIMENTS:
+    if args.laptop and args.experiment not in OUR_EXPERIMENTS:
         folder = [] if args.runs_dir == overnight.RUNS_DIR else ["--runs-dir", str(args.runs_dir)]
         print(f"For the claims, tables and figures: {python_command('make_figures.py', '--laptop', *folder)}")
 
