@@ -159,20 +159,22 @@ def summary(experiment: str, runs_dir: Path, envs: list[str]) -> str:
 
 
 def draw(results: list[Result], path: Path) -> None:
-    """One probe against the other, with a point for each run and a panel for each of the main tasks."""
+    """Draws a panel for each probe and main task, with a bar for each method's mean and the range of its seeds."""
     runs = as_frame([run for run in results if run["env"] in protocol.TASKS])
     names = list(runs.row[runs.row != POSE].unique())
+    colors = ["C0" if name.startswith("MaskLAM") else "0.7" for name in names]
     tasks = runs.groupby("env", sort=False)
+    probes = {"nmse": "NMSE, expert actions, k = 1", "counterfactual_k4": "NMSE, random actions, k = 4"}
     options: dict[str, Any] = {"sharey": True, "squeeze": False, "layout": "constrained"}
-    figure, (axes,) = pictures.plt.subplots(1, len(tasks), figsize=(2 + 2.5 * len(tasks), 3.6), **options)
-    for axis, (env, of_task) in zip(axes, tasks):
-        for place, name in enumerate(names):
-            own = of_task[of_task.row == name]
-            style = f"C{place % 10}{'x+osD^vP'[place % 8]}"
-            axis.plot(own.ridge_nmse, own.counterfactual_k4, style, fillstyle="none", markersize=9, label=name)
-        axis.axhline(1, color="gray", linestyle=":", label="chance")
-        axis.axhline(of_task.counterfactual_k4[of_task.row == POSE].item(), color="gray", linestyle="--", label=POSE)
-        axis.set(title=env, xlabel="ridge NMSE of expert actions", xlim=0, ylim=(0, 1.1))
-    axes[0].set_ylabel("NMSE of random actions, k = 4")
-    figure.legend(*axes[0].get_legend_handles_labels(), loc="outside right center", frameon=False)
+    figure, axes = pictures.plt.subplots(2, len(tasks), figsize=(2 + 2.3 * len(tasks), 5.6), **options)
+    for column, (env, of_task) in zip(axes.T, tasks):
+        for axis, (probe, label) in zip(column, probes.items()):
+            low, mean, high = of_task.groupby("row")[probe].agg(["min", "mean", "max"]).reindex(names).T.to_numpy()
+            axis.barh(names, mean, color=colors)
+            axis.hlines(names, low, high, color="black", label="range of the seeds")
+            axis.axvline(1, color="black", linestyle=":", label="chance")
+            axis.set(xlabel=label, xlim=0, ylim=(len(names) - 0.5, -0.5))
+        column[0].set_title(env)
+        column[1].axvline(of_task.counterfactual_k4[of_task.row == POSE].item(), color="C3", linestyle="--", label=POSE)
+    figure.legend(*axes[1, 0].get_legend_handles_labels(), loc="outside lower center", ncols=3, frameon=False)
     pictures.save(figure, path)
