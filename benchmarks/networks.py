@@ -59,17 +59,19 @@ def draw(record: dict[str, Any], path: Path) -> None:
     paper = read_json(PAPER)["nmse"]["dcs"]["distractor"]
     figure, axis = pictures.plt.subplots(figsize=(10, 5), layout="constrained")
     shown = []  # in the legend
-    for script, name in (METHODS | BASELINES).items():
+    for place, (script, name) in enumerate((METHODS | BASELINES).items(), start=-2):
         if run := record.get(script):
             samples, nmse = ([line[key] for line in run["curve"]] for key in ("samples", "nmse"))
             shown += axis.plot(samples, nmse, ".-", label=name)
             color = shown[-1].get_color()
-            axis.plot([UNTRAINED, samples[0]], [run["untrained"]["nmse"], nmse[0]], ":o", markevery=2, color=color)
+            start = UNTRAINED * 1.15**place  # side by side, since several have the same error
+            axis.plot([start, samples[0]], [run["untrained"]["nmse"], nmse[0]], ":o", markevery=2, color=color)
             if name in paper:
                 published = paper[name][ENV][0]
                 axis.plot(PAPER_SAMPLES, published, "*", color=color, markersize=12, label=f"{name}, the paper's")
     for control, style in zip(record["controls"], cycle(("-.", "--"))):
         shown.append(axis.axhline(control["nmse"], color="gray", linestyle=style, linewidth=1, label=control["row"]))
+    shown += axis.plot([], [], "*", color="gray", markersize=12, label="the paper's value")
     axis.set(title=ENV, xlabel="training samples", ylabel="linear-probe NMSE", xscale="log", yscale="log")
     ticks = {UNTRAINED: "untrained", **{10**power: f"{10**power:,}" for power in (4, 5, 6)}, PAPER_SAMPLES: "the paper"}
     axis.set_xticks(list(ticks), list(ticks.values()))
