@@ -37,8 +37,8 @@ class Setup(NamedTuple):
 SETUPS = {
     "cheetah-run": Setup(200_000, 250, 10_000),
     "walker-run": Setup(100_000, 100, 7000, max_offset=1),
-    "hopper-hop": Setup(80_000, 100, 7000),
-    "humanoid-walk": Setup(50_000, 100, 7000),
+    "hopper-hop": Setup(60_000, 100, 5000),
+    "humanoid-walk": Setup(20_000, 100, 2000),
 }
 LABELS = 4000
 POLICY = "--laptop --mask-source sam --find-floor --relabel-rounds 3"
