@@ -75,7 +75,8 @@ def test_each_task_has_its_own_segmenter_and_four_have_all_rows(plan):
 
 @pytest.mark.parametrize("env", ["cheetah-run", "pick-place"])
 def test_methods_have_one_width_and_probe_and_only_one_row_a_masked_input(plan, env):
-    runs = [parsed(command) for command in plan("benchmark", [env], seeds=1)[3:]]
+    _, *commands = plan("benchmark", [env], seeds=1)
+    runs = [parsed(command) for command in commands if protocol.CONTROLS not in command]
     assert {(args.latent_dim, args.probe_size, args.mask_source) for args in runs} == {(128, 300, "sam-distilled")}
     assert [args.variant for args in runs if getattr(args, "idm_mask", False)] == ["MaskLAM-masked-input"]
 
