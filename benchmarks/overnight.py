@@ -69,7 +69,7 @@ def main(args: Args) -> None:
     recorded.write(read_runs(args.runs_dir), args.data_dir, args.record, args.allow_other_frames)
     runs = recorded.read(args.record)
     against_paper(with_labels(without_shared(runs)[0]), args.figure)
-    print(claims.markdown(runs), suite_means(runs), label_budgets(runs), sep="\n\n")
+    print(claims.markdown(runs, is_short=True), suite_means(runs), label_budgets(runs), sep="\n\n")
     print(f"\n{len(runs)} runs, {runs.core_minutes.sum() / 60:.1f} core-hours without their data and masks")
 
 

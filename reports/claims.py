@@ -103,10 +103,11 @@ CLAIMS = [
     ),
     Claim(
         "Better latent actions give better policies, from fewer labels",
-        "scores of 0.38 against LAPO's 0.08, and 0.84 against 0.64; near its peak from 2,000 labels on Meta-World",
+        "with the simulator's masks, scores of 0.38 against LAPO's 0.08, and 0.84 against 0.64; "
+        "near its peak from 2,000 labels on Meta-World",
         [
             policies("MaskLAM - LAPO, both tuned, most labels", 2, 2, 0, BOTH_TUNED),
-            policies("with MaskLAM at the middle budget", 1, 2, -SCORE_MARGIN, BOTH_TUNED),
+            policies("the same with fewer labels for MaskLAM", 1, 2, -SCORE_MARGIN, BOTH_TUNED),
         ],
     ),
     Claim(
@@ -114,7 +115,7 @@ CLAIMS = [
         "about equal",
         [
             Comparison(
-                "64 with / 256 without",
+                "64 with loss mask / 256 without",
                 ablation("--latent-dim 64"),
                 ablation("--latent-dim 256 --no-loss-mask"),
                 SWEPT["dcs"],
@@ -126,7 +127,9 @@ CLAIMS = [
         "The masked loss keeps the error flat up to 75% occlusion",
         "nearly flat; without it the error more than doubles",
         [
-            Comparison(f"{share:.0%} / none", Runs(f"masklam.py --occlusion {share}"), GT, SWEPT["dcs"], MATCHES)
+            Comparison(
+                f"{share:.0%} occluded / none", Runs(f"masklam.py --occlusion {share}"), GT, SWEPT["dcs"], MATCHES
+            )
             for share in (0.25, 0.5, 0.75)
         ]
         + [Comparison("with / without it at 75%", *OCCLUDED, SWEPT["dcs"])],
@@ -157,7 +160,11 @@ CLAIMS = [
             Comparison("without / with", NO_CHANNEL, FULL, [env for env in ONE_PER_SUITE if env in DMW]),
         ],
     ),
-    Claim("A multi-step IDM helps", "a smaller gain", [Comparison("with / k = 1", FULL, ONE_STEP, ONE_PER_SUITE)]),
+    Claim(
+        "A multi-step IDM helps",
+        "a smaller gain",
+        [Comparison("multi-step / single-step", FULL, ONE_STEP, ONE_PER_SUITE)],
+    ),
     Claim(
         "Input masking ties with loss masking",
         "indistinguishable",
@@ -234,26 +241,37 @@ def judge(runs: pd.DataFrame, comparison: Comparison) -> tuple[str, Verdict]:
     return figure, "undecided"
 
 
-def suite_row(runs: pd.DataFrame, claim: Claim, suite: str, envs: list[str]) -> dict[str, str] | None:
-    """A claim on the tasks of one suite; None if it has none of them."""
+def weakest(comparisons: list[Comparison], figures: tuple[str, ...], verdicts: tuple[Verdict, ...]) -> int:
+    """The index of the comparison that decides a claim: of those with its verdict, the least favorable to the paper."""
+
+    def rank(index: int) -> tuple[int, float]:
+        each, verdict = comparisons[index], verdicts[index]
+        excess = 0 if verdict == "not tested" else float(figures[index].split()[0]) - each.bound
+        return get_args(Verdict).index(verdict), -excess if each.ours.budget is None else excess
+
+    return min(range(len(comparisons)), key=rank)
+
+
+def suite_row(
+    runs: pd.DataFrame, claim: Claim, suite: str, envs: list[str], is_short: bool = False
+) -> dict[str, str] | None:
+    """A claim on the tasks of one suite; None if it has none of them. A short row shows one comparison."""
     within = [replace(each, envs=[env for env in each.envs if env in envs]) for each in claim.comparisons]
     if not (comparisons := [each for each in within if each.envs]):
         return None
     figures, verdicts = zip(*(judge(runs, comparison) for comparison in comparisons))
-    ours = [
-        f"{each.text} {'<' if each.ours.budget is None else '>'} {each.bound:g}: {figure}"
-        for each, figure in zip(comparisons, figures)
-    ]
-    return {
-        "claim": claim.text,
-        "the paper": claim.paper,
-        "tasks": suite if comparisons[0].envs == envs else ", ".join(comparisons[0].envs),
-        "ours": "not run" if set(figures) == {"not run"} else "; ".join(ours),
-        "verdict": min(verdicts, key=get_args(Verdict).index),
-    }
+    bounds = [f"{'<' if each.ours.budget is None else '>'} {each.bound:g}" for each in comparisons]
+    tasks = suite if comparisons[0].envs == envs else ", ".join(comparisons[0].envs)
+    index = weakest(comparisons, figures, verdicts)
+    if is_short:
+        cells = {"tasks": tasks, "comparison": comparisons[index].text, "bound": bounds[index], "ours": figures[index]}
+    else:
+        ours = "; ".join(f"{each.text} {bound}: {figure}" for each, bound, figure in zip(comparisons, bounds, figures))
+        cells = {"the paper": claim.paper, "tasks": tasks, "ours": "not run" if set(figures) == {"not run"} else ours}
+    return {"claim": claim.text, **cells, "verdict": verdicts[index]}
 
 
-def table(runs: pd.DataFrame) -> pd.DataFrame:
+def table(runs: pd.DataFrame, is_short: bool = False) -> pd.DataFrame:
     """A row for each claim and suite, from the rows of `read_runs`.
 
     A run matches no comparison if it has a further flag that not all have, or other code, data or preset than most.
@@ -266,11 +284,12 @@ def table(runs: pd.DataFrame) -> pd.DataFrame:
     runs = runs.assign(flags_given=[settings | more for settings, more in zip(runs.settings, notes)])
     runs = runs[["script", "flags_given", "env", "render", "nmse", "policies", "former_preset"]]
     suites = {"Control Suite": DCS, "Meta-World": DMW}
-    return pd.DataFrame(filter(None, (suite_row(runs, claim, *suite) for claim in CLAIMS for suite in suites.items())))
+    rows = (suite_row(runs, claim, *suite, is_short) for claim in CLAIMS for suite in suites.items())
+    return pd.DataFrame(filter(None, rows))
 
 
-def markdown(runs: pd.DataFrame) -> str:
+def markdown(runs: pd.DataFrame, is_short: bool = False) -> str:
     """`table` in Markdown."""
-    rows = table(runs)
-    rows.loc[rows.claim.duplicated(), ["claim", "the paper"]] = ""
+    rows = table(runs, is_short)
+    rows.loc[rows.claim.duplicated(), rows.columns.intersection(["claim", "the paper"])] = ""
     return escape_table(rows, escape_markdown).to_markdown(index=False)

@@ -189,3 +189,16 @@ def test_the_page_opens_with_the_claims_and_has_every_sweep(runs_dir, tmp_path, 
     for name in ("latent-dim", "occlusion", "mask-dilation", "ablations"):
         assert f"({name}.png)" in page
     assert "/10 tasks" not in (tmp_path / "laptop" / "nmse-dmw-distractors.tex").read_text()
+
+
+def test_a_short_row_shows_the_comparison_that_decides_the_claim(runs, monkeypatch):
+    monkeypatch.setattr(claims, "CLAIMS", claims.CLAIMS[:1])
+
+    def shown():
+        first = claims.table(runs, is_short=True).iloc[0]
+        return first.comparison, first.ours[:4], first.verdict
+
+    runs.loc[runs.script == "laof", "nmse"] *= 0.4
+    assert shown() == ("MaskLAM@SAM / LAOF", "0.50", "reproduced")
+    runs = runs[(runs.script != "lapo_slots") | (runs.env != "walker-run")]
+    assert shown() == ("MaskLAM@SAM / LAPO-Slots", "0.17", "undecided")
