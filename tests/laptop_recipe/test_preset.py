@@ -124,6 +124,8 @@ def test_the_manual_has_the_recorded_results_of_the_plain_command():
         score = 100 * policy["success_rate"] if env == "push" else policy["return"]
         errors = " | ".join(f"{run[name]['nmse']:.3f}" for name in ("trained", "untrained", f"decoder-{labels}"))
         assert f"| {env} | `{script}` | {errors} | {score:.0f} (" in (ROOT / "docs/results.md").read_text()
+        (row,) = re.findall(rf"^\| {env} \|.*", (ROOT / "README.md").read_text(), re.MULTILINE)
+        assert row.split("|")[4 if script == "masklam.py" else 5].strip() == f"{score:.0f}"
 
 
 def test_the_manual_has_the_recorded_returns_of_other_policies():

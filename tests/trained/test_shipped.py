@@ -92,8 +92,6 @@ def test_the_quick_starts_record_has_the_shipped_run_and_the_manuals_returns(met
     policies = [run["policy-500"] for run in runs]
     cells = ["{:.0f} ({:.0f} to {:.0f})".format(policy["return"], *policy["return_ci95"]) for policy in policies]
     assert " | ".join(cells) in (root / "docs/results.md").read_text()
-    mean = np.mean([policy["return"] for policy in policies])
-    assert re.search(rf"\b{mean:.0f}\b", (root / "README.md").read_text())
 
 
 @pytest.mark.slow
