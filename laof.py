@@ -89,6 +89,8 @@ class MethodArgs:
     """latent action model: updates; None: as many as --lam-epochs take"""
     lam_lr: float = 6e-4
     """latent action model: peak learning rate"""
+    lam_weight_decay: float | None = field(default=None, kw_only=True)
+    """latent action model: weight decay; None: --weight-decay"""
     lam_clip: float = math.inf
     """latent action model: largest norm of the gradient"""
     policy_epochs: float = 2
@@ -136,8 +138,6 @@ class MethodArgs:
     """the IDM encodes the frames t-2 to t+1, each on its own, and an MLP reads the codes and their differences"""
     lam_size: int | None = field(default=None, kw_only=True)
     """the latent action model sees larger frames averaged down to so many pixels, a multiple of 8"""
-    lam_weight_decay: float | None = field(default=None, kw_only=True)
-    """latent action model: weight decay; None: --weight-decay"""
     gaussian_idm: bool = field(default=False, kw_only=True)  # DCS turns it on; stored arguments that lack it do not
     """the IDM has a hidden layer and samples z in training, instead of a linear head; --frame-codes replaces both"""
 

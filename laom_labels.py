@@ -84,6 +84,8 @@ class MethodArgs:
     """latent action model: updates; None: as many as --lam-epochs take"""
     lam_lr: float = 6e-4
     """latent action model: peak learning rate"""
+    lam_weight_decay: float | None = field(default=None, kw_only=True)
+    """latent action model: weight decay; None: --weight-decay"""
     lam_clip: float = math.inf
     """latent action model: largest norm of the gradient"""
     policy_epochs: float = 2
@@ -123,8 +125,6 @@ class MethodArgs:
     """the encoder embeds each frame on its own, and the heads are small MLPs on these codes"""
     lam_size: int | None = field(default=None, kw_only=True)
     """the latent action model sees larger frames averaged down to so many pixels, a multiple of 8"""
-    lam_weight_decay: float | None = field(default=None, kw_only=True)
-    """latent action model: weight decay; None: --weight-decay"""
 
     def __post_init__(self) -> None:
         flags.check_networks(self.lam_size, self.frame_codes, self.batch_size)

@@ -82,6 +82,8 @@ class MethodArgs:
     """latent action model: updates; None: as many as --lam-epochs take"""
     lam_lr: float = 6e-4
     """latent action model: peak learning rate"""
+    lam_weight_decay: float | None = field(default=None, kw_only=True)
+    """latent action model: weight decay; None: --weight-decay"""
     lam_clip: float = math.inf
     """latent action model: largest norm of the gradient"""
     policy_epochs: float = 2
