@@ -794,7 +794,8 @@ def main(args: Args) -> None:
     rank = partial(rank_slots, model, train_set, labelled, args, device)
     if "slots" not in run.result:  # a converted run has only its trained slots
         run.once("untrained_slots", rank)  # the control of this stage: that of the next one has the trained slots
-    slots_args = replace(args, batch_size=args.slots_batch_size or args.batch_size)
+    decay = args.weight_decay if args.lam_weight_decay is None else args.lam_weight_decay
+    slots_args = replace(args, batch_size=args.slots_batch_size or args.batch_size, weight_decay=decay)
     clips = partial(batches, FIELDS, batch_size=slots_args.batch_size)
     train(run, slots_args, "slots", model.slots, partial(slots_loss, model, args=args), clips)
 
