@@ -175,6 +175,7 @@ LAPTOP_LAM |= {"raft": "small", "raft_iterations": 2, "flow_transitions": 4000, 
 LAPTOP_LAM |= {"flow_weight": 100.0, "batch_size": 48, "lam_updates": 1300, "lam_lr": 6e-3, "lam_weight_decay": 0.5}
 LAPTOP_LAM |= {"gaussian_idm": False}
 LAPTOP_SUITES: dict[str, Any] = {"dcs": {}, "dmw": {}}
+LAPTOP_TUNED = {"dcs": {}, "dmw": {}}
 GPU_GIB = {"dcs": 7, "dmw": 8}  # estimated memory of the defaults; a smaller GPU runs --laptop
 
 
@@ -194,7 +195,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     dmw = is_meta_world(env)
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
-        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals(), flags.REVISION)
+        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals(), flags.REVISION, LAPTOP_TUNED)
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 

@@ -162,6 +162,7 @@ LAPTOP_SUITES = {  # no more labels than the decoder gets
     "dcs": {"lam_updates": 1800, "lam_labels": 4000},
     "dmw": {"lam_updates": 1000, "lam_labels": 2000, "lam_weight_decay": 1.0},
 }
+LAPTOP_TUNED = {"dcs": {}, "dmw": {}}
 GPU_GIB = {"dcs": 12, "dmw": 17}  # estimated memory of the defaults; a smaller GPU runs --laptop
 
 
@@ -179,7 +180,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     dmw = is_meta_world(env)
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
-        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals(), flags.REVISION)
+        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals(), flags.REVISION, LAPTOP_TUNED)
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 

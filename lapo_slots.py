@@ -204,6 +204,7 @@ LAPTOP_SUITES = {  # no more labels than the decoder gets; room for the features
     "dcs": {"lam_labels": 4000, "cache_gb": 5.0},
     "dmw": {"lam_labels": 2000},
 }
+LAPTOP_TUNED = {"dcs": {}, "dmw": {}}
 GPU_GIB = {"dcs": 12, "dmw": 7}  # estimated memory of the defaults; a smaller GPU runs --laptop
 
 
@@ -223,7 +224,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     dmw = is_meta_world(env)
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
-        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals(), flags.REVISION)
+        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals(), flags.REVISION, LAPTOP_TUNED)
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 

@@ -176,6 +176,7 @@ QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minut
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = dict(flags.WARP_LAM)
 LAPTOP_SUITES = {"dcs": {"lam_updates": 1600}, "dmw": {"lam_updates": 1200}}
+LAPTOP_TUNED = {"dcs": {}, "dmw": {}}
 KEYPOINT_LAM = {"lam_lr": 0.01, "batch_size": 16, "lam_updates": 2000}  # if the command has --keypoint-flow too
 GPU_GIB = {"dcs": 9, "dmw": 10}  # estimated memory of the defaults; a smaller GPU runs --laptop
 
@@ -193,7 +194,7 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     dmw = is_meta_world(env)
     changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     if laptop:
-        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals(), flags.REVISION)
+        changes |= flags.preset(env, LAPTOP_LAM, LAPTOP_SUITES, globals(), flags.REVISION, LAPTOP_TUNED)
     return replace(Args(), env=env, quick=quick, laptop=laptop, **changes)
 
 

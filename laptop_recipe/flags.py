@@ -15,6 +15,7 @@ from typing import Annotated, Any, Literal
 import torch
 import tyro
 
+from common.arguments import given_fields
 from common.cli import UserError, has_switch
 from common.tasks import TASKS
 
@@ -132,13 +133,20 @@ UNEDITED = copy.deepcopy({"LAPTOP": LAPTOP, "LAPTOP_DCS": LAPTOP_DCS, "LAPTOP_DM
 
 
 def preset(
-    env: str, lam: dict[str, Any], suites: dict[str, Any], script: dict | None = None, revision: dict | None = None
+    env: str,
+    lam: dict[str, Any],
+    suites: dict[str, Any],
+    script: dict | None = None,
+    revision: dict | None = None,
+    tuned: dict | None = None,
 ) -> dict[str, Any]:
     """What --laptop changes on a task. lam, suites: a method's own changes, everywhere and by suite.
 
     script: its globals, where LAPTOP, LAPTOP_DCS and LAPTOP_DMW may be replaced. If the script is run as a command
         with --keypoint-flow, its KEYPOINT_LAM applies too.
     revision: changes to these three tables. A value that a method or a program has set overrules them.
+    tuned: by suite, the settings of stage 1 that won the method's search. They were found for its default IDM, so a
+        command with --keypoint-flow or --part-motion does not get them.
     """
     suite = TASKS[env].suite if env in TASKS else ""
     suite_table = f"LAPTOP_{suite.upper()}"
@@ -150,8 +158,13 @@ def preset(
         for name, value in (revision["all"] | revision.get(suite, {})).items():
             if name not in lam and changes.get(name) == unedited.get(name):
                 changes[name] = value
+    words = sys.argv[1:] if tables["__name__"] == "__main__" else []
+    if tuned and not (has_switch(words, "keypoint_flow") or has_switch(words, "part_motion")):
+        changes |= tuned.get(suite, {})
+    if "weight_decay" in given_fields(words) and "lam_weight_decay" not in lam:
+        changes.pop("lam_weight_decay", None)  # a given --weight-decay applies to all stages of these methods
     changes |= suites.get(suite, {})
-    if tables["__name__"] == "__main__" and has_switch(sys.argv[1:], "keypoint_flow"):
+    if has_switch(words, "keypoint_flow"):
         changes |= tables.get("KEYPOINT_LAM", {})
     return changes
 
