@@ -20,6 +20,17 @@ FORMER_LAM = {
     "dmw": "--latent-dim 512 --probe-size 1000 --lam-updates 2000 --decoder-updates 8000",
 }
 FORMER_POLICY = {"dcs": "--num-labels 20000 --policy-updates 9000 --eval-envs 10"}
+# What --laptop had on both suites up to 0.33.0, before it took each method's tuned settings.
+UNTUNED = {
+    "lapo.py": "--lam-lr 0.003 --lam-weight-decay None --warp --max-offset 4",
+    "masklam.py": "--lam-lr 0.003 --lam-weight-decay None",
+}
+
+
+def untuned(command: str) -> str:
+    """A command of --laptop on a suite's task, without the tuned settings. Its own flags overrule."""
+    script, _, own_flags = command.partition(" --")
+    return f"{script} {UNTUNED[script]} --{own_flags}" if script in UNTUNED else command
 
 
 def with_former_preset(command: str, env: str) -> str:
@@ -31,7 +42,8 @@ def with_former_preset(command: str, env: str) -> str:
     flags = FORMER_POLICY.get(suite, "").split()
     flags += FORMER_LAM.get(suite, "").split() if script in ("lapo.py", "masklam.py") else []
     flags += ["--idm-mask"] if script == "masklam.py" else []
-    return " ".join([script, *flags, f"--{own_flags}"])
+    command = " ".join([script, *flags, f"--{own_flags}"])
+    return untuned(command) if suite else command
 
 
 def origin(*packages: str) -> dict[str, Any]:

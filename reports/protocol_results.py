@@ -36,6 +36,7 @@ POSE = "the simulator's pose"
 def other_flags(command: str, planned: list[str]) -> list[str]:
     """Those of a command that change its results, and that no planned run has."""
     flags = by_field(shlex.split(command))
+    planned = planned + [run.replace("--lam-weight-decay", "--weight-decay") for run in planned]  # as up to 0.33.0
     expected = [words for run in planned for words in by_field(run.split()).values()]
     ignored = {*FREE, "", "env", "seed", "laptop", "raft_checkpoint", "dino_checkpoint"} - {"variant"}
     # A flag that overrules the plan's comes after it.
@@ -53,10 +54,10 @@ def run_result(experiment: str, run: Any) -> Result | None:
     if not probes:
         print(f"left out: {run.folder} has no probes; run its command again")
         return None
-    row = run.variant.partition("_")[0]
+    row = protocol.row_of(run.variant)
     if not protocol.ROWS.get(row, "").startswith(f"{run.script}.py"):
         row = str(run.folder / run.script)  # a user's script, as the run saved it
-    notes = other_flags(stage["command"], protocol.row_runs(experiment, row, run.env))
+    notes = other_flags(stage["command"], protocol.row_runs(experiment, row, run.env, protocol.ALL_POINTS))
     notes += filter(re.compile(r"(code|masks|data set) \d+|.* backgrounds|dead|collapsed").fullmatch, run.notes)
     has_preset = "lam_lr" not in by_field(shlex.split(stage["command"]))
     if experiment == "benchmark" and (has_preset or not protocol.best_point(protocol.recipe(row)[1], run.env)):
@@ -95,7 +96,8 @@ def as_frame(results: list[Result]) -> pd.DataFrame:
     rows: list[Result] = []
     poses: dict[str, Result] = {}
     for run in results:
-        method = "MaskLAM@SAM" if run["row"] == "MaskLAM" else run["row"].removesuffix(", no grid")
+        method = run["row"].removesuffix(", no grid").removesuffix("-part-motion")
+        method = "MaskLAM@SAM" if method == "MaskLAM" else method
         paper = {
             env: pair[0]
             for suite in SUITES
@@ -123,10 +125,10 @@ def table(experiment: str, results: list[Result]) -> str:
     return escape_table(cells, escape_markdown).to_markdown(index=False, disable_numparse=True)
 
 
-def beside_paper(results: list[Result]) -> str:
-    """MaskLAM's NMSE on the paper's tasks in Markdown, with the mean of each suite that has all its tasks."""
-    titles = {"nmse": "NMSE", "paper": "paper's", "nmse_without_future": "without future"}
-    runs = as_frame(results).query("row == 'MaskLAM'").set_index("env")
+def beside_paper(results: list[Result], row: str = "MaskLAM") -> str:
+    """A row's NMSE on the paper's tasks in Markdown, with the mean of each suite that has all its tasks."""
+    titles = {"nmse": f"NMSE of {row}", "paper": "paper's", "nmse_without_future": "without future"}
+    runs = as_frame([run for run in results if run["row"] == row]).set_index("env").query("row == @row")
     tasks = runs.reindex(columns=titles).astype(float).groupby("env").mean()
     parts = []
     for suite, envs in zip(("Control Suite", "Meta-World"), SUITES.values()):
@@ -139,11 +141,13 @@ def beside_paper(results: list[Result]) -> str:
 
 def tables(experiment: str, results: list[Result]) -> list[str]:
     """That of the runs with both probes; and `beside_paper` if MaskLAM has run on more than the main tasks."""
-    others = [run for run in results if run["row"] == "MaskLAM" and run["env"] not in protocol.TASKS]
+    rows = ("MaskLAM", "MaskLAM-part-motion")
+    others = [run for run in results if run["row"] in rows and run["env"] not in protocol.TASKS]
     if experiment == "grid" or not others:
         return [table(experiment, results)]
     compared = [run for run in results if run not in others or "counterfactual_k4" in run]
-    return [*([table(experiment, compared)] if compared else []), beside_paper(results)]
+    all_tasks = [beside_paper(results, row) for row in sorted({run["row"] for run in others})]
+    return [*([table(experiment, compared)] if compared else []), *all_tasks]
 
 
 def summary(experiment: str, runs_dir: Path, envs: list[str]) -> str:

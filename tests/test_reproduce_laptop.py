@@ -14,6 +14,7 @@ from checkout import ROOT
 
 import make_dataset
 import reproduce
+from benchmarks.records import untuned
 from common.cli import UserError, read_json
 from reports import claims, overnight, protocol
 from reports.runs import read_runs
@@ -70,10 +71,11 @@ def parsed(command, env):
 @pytest.mark.parametrize("env", protocol.GRID_DATA)
 @pytest.mark.parametrize("row", ["MaskLAM", "LAPO"])
 def test_the_tuned_policies_have_the_benchmarks_stage_1(row, env):
-    tuned = parsed(overnight.TUNED[f"tuned {row}", overnight.suite_of(env)], env)
-    benchmark = parsed(*protocol.row_runs("benchmark", row, env), env)
+    tuned = parsed(untuned(overnight.TUNED[f"tuned {row}", overnight.suite_of(env)]), env)
+    benchmark = parsed(untuned(*protocol.row_runs("benchmark", f"{row}-part-motion", env)), env)
     different = {name for name, value in vars(tuned).items() if value != getattr(benchmark, name)}
-    assert different == {"mask_source", "probe_size", "stages", "variant"}
+    assert different == {"mask_source", "probe_size", "stages", "variant", "weight_decay", "lam_weight_decay"}
+    assert tuned.weight_decay == benchmark.lam_weight_decay
 
 
 @pytest.mark.parametrize("env", protocol.GRID_DATA)

@@ -23,13 +23,14 @@ PROBES = {f"counterfactual_{name}": 0.5 for name in ("k1", "k4", "pose_k1", "pos
 
 @pytest.fixture(autouse=True)
 def record(tmp_path, monkeypatch):
-    """A grid that is whole only for MaskLAM on Meta-World, where its second point wins."""
+    """A grid that is whole only for MaskLAM's rows on Meta-World, where its second point wins."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(protocol, "RECORD", tmp_path / "record.json")
     grid = [
         {"row": "MaskLAM", "env": "push", "lr": lr, "weight_decay": decay, "nmse": nmse, "counterfactual_k4": k4}
         for (lr, decay), nmse, k4 in zip(protocol.GRID, (0.1, 0.2, 0.4, 0.4), (1, 0.4, 0.3, 1))
     ]
+    grid += [run | {"row": "MaskLAM-part-motion"} for run in grid]
     write_json(protocol.RECORD, {"grid": [*grid, grid[0] | {"row": "LAPO"}], "benchmark": []})
 
 
@@ -69,28 +70,31 @@ def test_each_task_has_its_own_segmenter_and_four_have_all_rows(plan):
     commands = plan("benchmark")
     assert all(" --distill " in command for command in commands[:14])
     counts = Counter(value_of(command.split(), "env", "") for command in commands[14:])
-    assert {counts.pop(env) for env in protocol.TASKS} == {3 * len(protocol.ROWS)}
+    assert {counts.pop(env) for env in protocol.TASKS} == {3 * (len(protocol.ROWS) - len(protocol.ON_REQUEST))}
     assert list(counts.values()) == [1] * 10
 
 
 @pytest.mark.parametrize("env", ["cheetah-run", "pick-place"])
-def test_methods_have_one_width_and_probe_and_only_one_row_a_masked_input(plan, env):
-    _, *commands = plan("benchmark", [env], seeds=1)
+def test_methods_have_one_width_and_probe_and_only_named_rows_our_additions(plan, env):
+    _, *commands = plan("benchmark", [env], list(protocol.ROWS), seeds=1)
     runs = [parsed(command) for command in commands if protocol.CONTROLS not in command]
     assert {(args.latent_dim, args.probe_size, args.mask_source) for args in runs} == {(128, 300, "sam-distilled")}
     assert [args.variant for args in runs if getattr(args, "idm_mask", False)] == ["MaskLAM-masked-input"]
+    with_part_motion = [protocol.row_of(args.variant) for args in runs if getattr(args, "part_motion", False)]
+    assert with_part_motion == ["LAPO-part-motion", "MaskLAM-part-motion", "MaskLAM-masked-input"]
 
 
 def test_the_grid_reaches_each_optimizer_and_has_other_episodes(plan):
     data, *runs = map(parsed, plan("grid", ["push"]))
-    points = [(args.lam_lr, getattr(args, "lam_weight_decay", args.weight_decay)) for args in runs]
-    assert points == protocol.GRID * 5 and len({args.variant for args in runs}) == 20
+    points = [(args.lam_lr, args.lam_weight_decay) for args in runs]
+    assert points == [*protocol.GRID * 5, (0.001, 3)]  # beyond the winner of the only whole grid
+    assert len({args.variant for args in runs}) == 21
     assert data.seed != parsed(plan("benchmark", ["push"])[0]).seed
 
 
 def test_only_a_whole_grid_of_the_same_suite_chooses(plan):
     args = parsed(plan("benchmark", ["door-open"], ["MaskLAM-masked-input"])[1])
-    assert (args.lam_lr, args.weight_decay) == protocol.GRID[1]
+    assert (args.lam_lr, args.lam_weight_decay) == protocol.GRID[1]
     assert protocol.best_point("LAPO", "door-open") is protocol.best_point("MaskLAM", "hopper-hop") is None
 
 
@@ -128,14 +132,38 @@ def test_a_run_from_before_its_grid_resumes_with_its_preset_and_keeps_its_own_ro
     _, untuned = plan("benchmark", ["reach"], ["LAPO"])
     finish(untuned, 0.7)
     record = read_json(protocol.RECORD)
-    write_json(protocol.RECORD, record | {"grid": [run | {"row": "LAPO"} for run in record["grid"]]})
+    write_json(protocol.RECORD, record | {"grid": [run | {"row": "LAPO"} for run in record["grid"][:4]]})
     finish(plan("benchmark", ["reach"], ["LAPO"], seeds=2)[2], 0.5)
 
     _, first, second = plan("benchmark", ["reach"], ["LAPO"], seeds=2)
     assert first == untuned.partition(" && ")[0]
-    assert (parsed(second).lam_lr, parsed(second).weight_decay) == protocol.GRID[1]
+    assert (parsed(second).lam_lr, parsed(second).lam_weight_decay) == protocol.GRID[1]
     rows = {run["row"]: run["nmse"] for run in protocol_results.read("benchmark", Path("runs/benchmark"))}
     assert rows == {"LAPO, no grid": 0.7, "LAPO": 0.5}
+
+
+def test_a_run_of_0_33_resumes_as_a_row_of_part_motion_even_if_the_grid_has_another_winner(plan):
+    released = (
+        "python masklam --env reach --seed 1 --mask-source sam-distilled --part-motion --fdm-scale 2 "
+        "--batch-size 32 --lam-updates 800 --no-idm-mask --probe-size 300 --stages lam --latent-dim 128 "
+        "--variant MaskLAM --lam-lr 0.01 --weight-decay 1.0 "
+        "--laptop --runs-dir runs/benchmark --data-dir data/benchmark"
+    )
+    finish(f"{released} && runs/benchmark/masklam/reach/MaskLAM/seed1", 0.3)
+    _, resumed, preset = plan("benchmark", ["reach"], ["MaskLAM-part-motion", "MaskLAM"])
+    assert resumed == released
+    finish(preset, 0.4)
+    rows = {run["row"]: run["nmse"] for run in protocol_results.read("benchmark", Path("runs/benchmark"))}
+    assert rows == {"MaskLAM-part-motion, --lam-lr 0.01": 0.3, "MaskLAM": 0.4}
+
+
+def test_a_point_beyond_the_grid_joins_its_row_before_the_record_asks_for_it():
+    (run,) = protocol.row_runs("grid", "LAPO", "push", [(0.03, 3.0)])
+    finish(
+        f"python {run.replace('.py', '')} --env push --seed 1 && runs/benchmark/lapo/push/LAPO-preset_0.03_3.0/seed1",
+        0.3,
+    )
+    assert [run["row"] for run in protocol_results.read("grid", Path("runs/benchmark"))] == ["LAPO"]
 
 
 def test_the_record_names_no_folder(plan, tmp_path):
