@@ -21,7 +21,8 @@ def draw_actions(
     true, inferred = (action_columns.decode(columns, each[shown]) for each in (train_set.rows["action"][t], predicted))
     wide = 1 + (len(columns) - 1) // 8
     high = -(-len(columns) // wide)
-    figure, axes = pictures.plt.subplots(high, wide, figsize=(8 + 2 * wide, 0.8 + 1.3 * high), squeeze=False)
+    size = (8 + 2 * wide, 1.1 + 1.3 * high)
+    figure, axes = pictures.plt.subplots(high, wide, figsize=size, squeeze=False, layout="constrained")
     for axis in axes.flat[len(columns) :]:
         axis.set_visible(False)
     for axis, name in zip(axes.flat, true):
@@ -30,9 +31,8 @@ def draw_actions(
         for start in np.flatnonzero(np.diff(episode[shown])):
             axis.axvline(start + 0.5, color="gray", linestyle=":")
         axis.set_title((titles or {}).get(name, name), fontsize="small", parse_math=False)
-    axes[0, 0].legend(fontsize="small")
+    figure.legend(*axes[0, 0].get_legend_handles_labels(), loc="outside upper right", ncols=2, frameon=False)
     figure.supxlabel(
         "labelled transitions that the fit did not see" + "; dotted: a new episode" * (len(set(episode)) > 1)
     )
-    figure.tight_layout()
     pictures.save(figure, path)
