@@ -9,9 +9,11 @@ SEED ?= 1
 DEVICE = $(patsubst --device=%,%,$(lastword auto $(filter --device=%,$(subst --device ,--device=,$(strip $(FLAGS))))))
 # Up to 0.24.1 the quick start had a fixed camera. If its data or runs are here, today's get folders of their own.
 SUFFIX := $(shell grep -qs 'camera_scale": 0.0,' data/quickstart/*/meta.json runs/*/cheetah-run/start-*/*/args.json && echo -camera)
+# The optimizer of stage 1 with which quickstart and cheetah were recorded, the same for both methods.
+UNTUNED := --lam-lr 0.003 --lam-weight-decay None
 # The quick start is --laptop with fewer videos, labels, updates and rollouts.
 START := --env cheetah-run --data-dir data/quickstart$(SUFFIX)
-SHORTER := --laptop --num-labels 500 --lam-updates 1000 --decoder-updates 1000
+SHORTER := --laptop $(UNTUNED) --num-labels 500 --lam-updates 1000 --decoder-updates 1000
 SHORTER += --policy-updates 1500 --eval-episodes 32 --eval-steps 200 --eval-envs 2
 # Its masks. sam: of the shipped segmenter, which was distilled from SAM 2.1; gt: the simulator's.
 MASKS ?= sam
@@ -97,13 +99,16 @@ quickstart-masklam:
 
 # An easier task than the default, with a fixed camera and more labels: a cheetah as fast as its demonstrator.
 CHEETAH := --env cheetah-run --data-dir data/fixed-camera
+# A run that began up to 0.33.0 is untuned without those flags, which would give it another name.
+BEGUN_UNTUNED := $(shell grep -sL lam_weight_decay runs/fixed-camera/masklam/*/*/seed$(SEED)/args.json)
 cheetah: check-device
 	@$(BIN)/python -c 'from segmentation.weights import download; download("without SAM, run: make quickstart")'
 	$(BIN)/python make_dataset.py $(CHEETAH) --laptop --camera-scale 0 --color-scale 0 --episode-length 1000 \
 	    --train-transitions 120000 --test-transitions 10000 --num-videos 64
 	$(BIN)/python masklam.py $(CHEETAH) --runs-dir runs/fixed-camera --mask-source sam --laptop --capture-video \
 	    --idm-mask --latent-dim 1024 --probe-size 2400 --lam-updates 1800 --batch-size 64 --decoder-updates 8000 \
-	    --num-labels 20000 --policy-updates 9000 --eval-envs 10 --seed $(SEED) --device $(DEVICE) $(FLAGS)
+	    --num-labels 20000 --policy-updates 9000 --eval-envs 10 $(if $(BEGUN_UNTUNED),,$(UNTUNED)) \
+	    --seed $(SEED) --device $(DEVICE) $(FLAGS)
 
 # Videos of the models in pretrained/: the quick start's cheetahs, and a keypoint policy on push.
 demo: $(INSTALLED)

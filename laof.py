@@ -175,7 +175,11 @@ LAPTOP_LAM |= {"raft": "small", "raft_iterations": 2, "flow_transitions": 4000, 
 LAPTOP_LAM |= {"flow_weight": 100.0, "batch_size": 48, "lam_updates": 1300, "lam_lr": 6e-3, "lam_weight_decay": 0.5}
 LAPTOP_LAM |= {"gaussian_idm": False}
 LAPTOP_SUITES: dict[str, Any] = {"dcs": {}, "dmw": {}}
-LAPTOP_TUNED = {"dcs": {}, "dmw": {}}
+LAPTOP_TUNED = flags.Tuned(  # the best points of reproduce.py grid
+    LAPTOP_LAM,
+    dcs={"lam_lr": 0.01, "lam_weight_decay": 0.1},
+    dmw={"lam_lr": 0.01, "lam_weight_decay": 0.1},
+)
 GPU_GIB = {"dcs": 7, "dmw": 8}  # estimated memory of the defaults; a smaller GPU runs --laptop
 
 

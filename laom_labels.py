@@ -160,9 +160,13 @@ LAPTOP_LAM |= {"lam_labels": 20_000, "label_weight": 50.0, "target_rate": 0.02}
 LAPTOP_LAM |= {"batch_size": 32, "lam_lr": 6e-3, "lam_warmup": 0.05, "lam_weight_decay": 0.3}
 LAPTOP_SUITES = {  # no more labels than the decoder gets
     "dcs": {"lam_updates": 1800, "lam_labels": 4000},
-    "dmw": {"lam_updates": 1000, "lam_labels": 2000, "lam_weight_decay": 1.0},
+    "dmw": {"lam_updates": 1000, "lam_labels": 2000},
 }
-LAPTOP_TUNED = {"dcs": {}, "dmw": {}}
+LAPTOP_TUNED = flags.Tuned(  # the best points of reproduce.py grid
+    LAPTOP_LAM,
+    dcs={"lam_lr": 0.003, "lam_weight_decay": 1.0},
+    dmw={"lam_lr": 0.01, "lam_weight_decay": 1.0},
+)
 GPU_GIB = {"dcs": 12, "dmw": 17}  # estimated memory of the defaults; a smaller GPU runs --laptop
 
 

@@ -124,6 +124,8 @@ class MethodArgs:
     """largest k of the frame o_{t+k} that the IDM sees during training"""
 
     def __post_init__(self) -> None:
+        if self.keypoint_flow and self.predict_later and (self.warp, self.max_offset) == (False, 1):
+            self.warp, self.max_offset = True, 4  # a program has added the keypoints to the preset of Meta-World
         flags.check_networks(self.lam_size, self.frame_codes, self.batch_size)
         flags.check_keypoint_flow(self.keypoint_flow, self.warp, self.predict_later, self.latent_dim)
         flags.check_part_motion(self.part_motion, self.keypoint_flow, self.predict_later, self.latent_dim)
@@ -152,10 +154,11 @@ QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minut
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = dict(flags.WARP_LAM)
 LAPTOP_SUITES = {"dcs": {"lam_updates": 1600}, "dmw": {"lam_updates": 1200}}
-LAPTOP_TUNED = {  # the best networks of equal cost, and their best points of reproduce.py grid
-    "dcs": {"lam_lr": 0.003, "lam_weight_decay": 0.1},
-    "dmw": {"lam_lr": 0.003, "lam_weight_decay": 1.0, "warp": False, "max_offset": 1},
-}
+LAPTOP_TUNED = flags.Tuned(  # the best networks of equal cost, and their best points of reproduce.py grid
+    LAPTOP_LAM,
+    dcs={"lam_lr": 0.003, "lam_weight_decay": 0.1},
+    dmw={"lam_lr": 0.003, "lam_weight_decay": 1.0, "warp": False, "max_offset": 1},
+)
 KEYPOINT_LAM = {"lam_lr": 0.01, "batch_size": 16, "lam_updates": 2000}  # if the command has --keypoint-flow too
 GPU_GIB = {"dcs": 9, "dmw": 9}  # estimated memory of the defaults; a smaller GPU runs --laptop
 

@@ -204,7 +204,11 @@ LAPTOP_SUITES = {  # no more labels than the decoder gets; room for the features
     "dcs": {"lam_labels": 4000, "cache_gb": 5.0},
     "dmw": {"lam_labels": 2000},
 }
-LAPTOP_TUNED = {"dcs": {}, "dmw": {}}
+LAPTOP_TUNED = flags.Tuned(  # the best points of reproduce.py grid
+    LAPTOP_LAM,
+    dcs={"lam_lr": 0.003, "lam_weight_decay": 0.1},
+    dmw={"lam_lr": 0.03, "lam_weight_decay": 0.03},
+)
 GPU_GIB = {"dcs": 12, "dmw": 7}  # estimated memory of the defaults; a smaller GPU runs --laptop
 
 

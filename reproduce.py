@@ -351,7 +351,7 @@ def print_table(args: Args) -> None:
         print(f"\n{protocol_results.summary(args.experiment, args.runs_dir, args.env)}")
         return
     if args.experiment == "defaults":
-        print(f"\n{defaults.table(defaults.read(args.runs_dir, args.env or defaults.ENVS))}\n\n{defaults.LEGEND}")
+        print(f"\n{defaults.summary(args.runs_dir, args.env or defaults.ENVS)}")
         return
     runs = read_runs(args.runs_dir)
     runs = runs[(runs.quick == args.quick) & runs.env.isin(args.env or runs.env)]

@@ -3,7 +3,8 @@
     python -m benchmarks.control_suite --figure scores.png
     python -m benchmarks.control_suite --tasks hopper-hop --rows MaskLAM BC
 
-All rows have the same policy, masks and evaluation episodes. Rerun the same command to resume.
+All rows have the same policy, masks and evaluation episodes. Stage 1 has the untuned preset of 0.33.0, which
+made the record. Rerun the same command to resume.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import pandas as pd
 import tyro
 
 from benchmarks import collect, scaling, ten_episodes
+from benchmarks.records import untuned
 from common import pictures
 from common.cli import UserError, read_json, start_script, write_json
 from common.system import cpu_count
@@ -102,7 +104,7 @@ def command(task: str, row: str) -> str:
 
 
 def measure(args: Args, task: str, row: str) -> dict[str, Any]:
-    execute(args, task, row, command(task, row), "--variant", row, "--runs-dir", args.runs_dir)
+    execute(args, task, row, untuned(command(task, row)), "--variant", row, "--runs-dir", args.runs_dir)
     (folder,) = args.runs_dir.glob(f"*/{task}/{row}/seed1")
     quality = read_json(args.data_dir / task / "sam.quality.json")
     return collect.describe(folder) | {"mask_iou": quality["test/distractor"]["iou"]}

@@ -132,21 +132,29 @@ REVISION: dict[str, dict[str, Any]] = {
 UNEDITED = copy.deepcopy({"LAPTOP": LAPTOP, "LAPTOP_DCS": LAPTOP_DCS, "LAPTOP_DMW": LAPTOP_DMW})
 
 
+class Tuned(dict[str, dict[str, Any]]):
+    """By suite, the settings of stage 1 that won a method's search. lam: the table whose values they replace."""
+
+    def __init__(self, lam: dict[str, Any], **suites: dict[str, Any]) -> None:
+        super().__init__(suites)
+        self.untuned = dict(lam)
+
+
 def preset(
     env: str,
     lam: dict[str, Any],
     suites: dict[str, Any],
     script: dict | None = None,
     revision: dict | None = None,
-    tuned: dict | None = None,
+    tuned: Tuned | None = None,
 ) -> dict[str, Any]:
     """What --laptop changes on a task. lam, suites: a method's own changes, everywhere and by suite.
 
     script: its globals, where LAPTOP, LAPTOP_DCS and LAPTOP_DMW may be replaced. If the script is run as a command
         with --keypoint-flow, its KEYPOINT_LAM applies too.
     revision: changes to these three tables. A value that a method or a program has set overrules them.
-    tuned: by suite, the settings of stage 1 that won the method's search. They were found for its default IDM, so a
-        command with --keypoint-flow or --part-motion does not get them.
+    tuned: a program's value overrules these too. They were found for the default IDM, so a command with
+        --keypoint-flow or --part-motion does not get them.
     """
     suite = TASKS[env].suite if env in TASKS else ""
     suite_table = f"LAPTOP_{suite.upper()}"
@@ -160,9 +168,13 @@ def preset(
                 changes[name] = value
     words = sys.argv[1:] if tables["__name__"] == "__main__" else []
     if tuned and not (has_switch(words, "keypoint_flow") or has_switch(words, "part_motion")):
-        changes |= tuned.get(suite, {})
-    if "weight_decay" in given_fields(words) and "lam_weight_decay" not in lam:
-        changes.pop("lam_weight_decay", None)  # a given --weight-decay applies to all stages of these methods
+        has_decay = "weight_decay" in given_fields(words) or "weight_decay" in suites.get(suite, {})
+        has_decay |= changes.get("weight_decay") != UNEDITED["LAPTOP"]["weight_decay"]
+        for name, value in tuned.get(suite, {}).items():
+            # A chosen weight decay also applies to stage 1, unless the method's table has one for it.
+            is_chosen = name == "lam_weight_decay" and name not in lam and has_decay
+            if changes.get(name) == tuned.untuned.get(name) and not is_chosen:
+                changes[name] = value
     changes |= suites.get(suite, {})
     if has_switch(words, "keypoint_flow"):
         changes |= tables.get("KEYPOINT_LAM", {})

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import importlib
+import json
 from pathlib import Path
+from typing import Any
 
 import pandas as pd
 
 from common.cli import UserError
 from common.intervals import mean_interval
+from common.run import fixed_settings
 from common.tasks import TASKS, is_meta_world
 from reports import recorded
 from reports.page import escape_markdown, escape_table
-from reports.runs import DISTILLED, in_order, read_runs, unfold, with_labels
+from reports.runs import DISTILLED, defaults_of, in_order, read_runs, unfold, with_labels
 
+RECORD = Path(__file__).with_name("default_runs.json")
 ENVS = ["cheetah-run", "hopper-hop", "push", "pick-place"]
 ROWS = {
     "LAPO": "lapo.py",
@@ -26,8 +31,9 @@ ROWS = {
 GIGABYTES = 1.6  # of the largest dataset, with its masks
 MASKS = ["--mask-source", "sam"]
 PRESET_NOTES = {"laptop", "synthetic backgrounds"}
-LEGEND = """NMSE is that of the linear probe at k = 1, or of the supervised IDM's actions. The score is relative to the
-paper's expert. Each ± is half the width of a 95% interval over training seeds."""
+DIGITS = {"nmse": 3, "action_nmse": 3, "score": 2}
+LEGEND = """NMSE is the linear probe's at k = 1. The actions' NMSE is that of the decoder or supervised IDM whose
+actions the policy clones. The score is relative to the paper's expert. Each ± spans a 95% interval over seeds."""
 
 
 def script_of(row: str) -> str:
@@ -41,20 +47,41 @@ def score(policy: pd.Series) -> float:
     return policy["success_rate" if is_meta_world(policy.env) else "return"] / TASKS[policy.env].expert_score
 
 
-def read(runs_dir: Path, envs: list[str]) -> pd.DataFrame:
-    """The policies on the preset's data and masks. Any further setting stands in the name of the `method`."""
-    runs = read_runs(runs_dir)
-    has_data = runs.notes.map(PRESET_NOTES.issubset) & runs.distilled & (runs.render == "distractors")
-    runs = unfold(runs[has_data & runs.env.isin(envs) & ~runs.former_preset], "policies")
+def with_earlier_presets(runs: pd.DataFrame) -> pd.DataFrame:
+    """Notes which rows of `read_runs` began when a built-in script had other defaults. They resume with those."""
+    modules = {script.removesuffix(".py").rpartition(".")[2]: script.removesuffix(".py") for script in ROWS.values()}
+
+    def is_earlier(run: Any) -> bool:
+        if run.script not in modules or not run.laptop:
+            return False
+        today = fixed_settings(importlib.import_module(modules[run.script]).defaults(run.env, False, True))
+        stored = defaults_of(json.loads(json.dumps(today, default=str)), [])
+        return any(stored.get(flag, value) != value for flag, value in run.defaults.items())
+
+    return runs.assign(notes=[run.notes + ["earlier preset"] * is_earlier(run) for run in runs.itertuples()])
+
+
+def policies(runs: pd.DataFrame, envs: list[str]) -> pd.DataFrame:
+    """The policies on the preset's data and masks, of `read_runs` or a record. The `method` names further settings."""
+    has_data = runs.notes.map(PRESET_NOTES.issubset) & runs.settings.map({DISTILLED}.issubset)
+    is_wanted = has_data & (runs.render == "distractors") & runs.env.isin(envs) & ~runs.former_preset
+    runs = unfold(runs[is_wanted], "policies")
     if runs.empty:
-        raise UserError(f"{runs_dir} has no finished runs of the defaults on these tasks; add --jobs to run them")
+        return runs
     runs = runs.assign(
         notes=[[note for note in recorded.setup(notes) if note not in PRESET_NOTES] for notes in runs.notes],
         settings=[settings - {DISTILLED} for settings in runs.settings],
-        nmse=runs.nmse.where(runs.has_lam, runs.action_nmse.astype(float)),
         score=runs.apply(score, axis="columns"),
     )
-    return with_labels(runs)
+    runs = with_labels(runs)
+    return runs.assign(method=runs.method.str.replace("@GT", ""))  # the masks are distilled in all rows
+
+
+def read(runs_dir: Path, envs: list[str]) -> pd.DataFrame:
+    runs = policies(with_earlier_presets(read_runs(runs_dir)), envs)
+    if runs.empty:
+        raise UserError(f"{runs_dir} has no finished runs of the defaults on these tasks; add --jobs to run them")
+    return runs
 
 
 def cell(values: pd.Series, decimals: int) -> str:
@@ -69,13 +96,26 @@ def cell(values: pd.Series, decimals: int) -> str:
 
 
 def table(runs: pd.DataFrame) -> str:
+    """The rows of `policies` in Markdown, averaged over seeds."""
     rows = [
-        [env, method, f"{labels:,.0f}", str(len(seeds)), cell(seeds.nmse, 3), cell(seeds.score, 2)]
+        [
+            env,
+            method,
+            f"{labels:,.0f}",
+            str(len(seeds)),
+            *(cell(seeds[name], digits) for name, digits in DIGITS.items()),
+        ]
         for env in sorted(set(runs.env), key=lambda env: (is_meta_world(env), env))
         for method in in_order(runs.method)
         for labels, seeds in runs[(runs.env == env) & (runs.method == method)].groupby("labels")
     ]
-    cells = pd.DataFrame(rows, columns=["task", "method", "labels", "seeds", "NMSE", "score"])
-    cells["method"] = cells.method.str.replace("@GT", "")  # `read` drops the masks, which are distilled in all rows
+    cells = pd.DataFrame(rows, columns=["task", "method", "labels", "seeds", "NMSE", "actions' NMSE", "score"])
     cells.loc[cells.task.duplicated(), "task"] = ""
     return escape_table(cells, escape_markdown).to_markdown(index=False, disable_numparse=True)
+
+
+def summary(runs_dir: Path, envs: list[str]) -> str:
+    """The table of a folder's runs on these tasks, and that of our record on the same ones."""
+    runs = read(runs_dir, envs)
+    ours = policies(recorded.read(RECORD), list(runs.env))
+    return "\n\n".join([table(runs), *(["Our record:", table(ours)] if len(ours) else []), LEGEND])

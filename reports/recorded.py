@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -44,8 +45,13 @@ def identity(run: dict[str, Any]) -> str:
     return str([run["script"], run["env"], run["render"], setup(run["notes"]), run["settings"], run["seed"]])
 
 
-def write(runs: pd.DataFrame, data_dir: Path, path: Path = RECORD, allow_other_frames: bool = False) -> None:
-    """Adds rows of `read_runs` to the record, so that the plan can run in parts. A repeated run replaces its row."""
+def write(
+    runs: pd.DataFrame, data_dir: Path, path: Path = RECORD, allow_other_frames: bool = False, more: Sequence[str] = ()
+) -> None:
+    """Adds rows of `read_runs` to the record, so that the plan can run in parts. A repeated run replaces its row.
+
+    more: columns to keep beside COLUMNS.
+    """
     record = read_json(path) if path.exists() else {"frames": {}, "runs": []}
     other = {}
     for env in sorted(set(runs.env)):
@@ -58,7 +64,7 @@ def write(runs: pd.DataFrame, data_dir: Path, path: Path = RECORD, allow_other_f
                 "or add --allow-other-frames if only the processor that rendered them differs"
             )
     runs = runs.assign(settings=runs.settings.map(sorted), frames=runs.env.map(other))
-    rows = json.loads(runs.reindex(columns=COLUMNS).to_json(orient="records"))
+    rows = json.loads(runs.reindex(columns=[*COLUMNS, *more]).to_json(orient="records"))
     known = [{name: value for name, value in row.items() if value is not None} for row in rows]
     added = [row | origin(folder) for row, folder in zip(known, runs.folder)]
     merged = {identity(run): run for run in record["runs"] + added}

@@ -99,6 +99,8 @@ def read_run(folder: Path) -> dict[str, Any]:
     if settings - known - RECIPE:  # with flags of its own it is a row of the tables, not a point of a sweep
         known = frozenset(setting for setting in known if setting.partition("=")[0] not in SWEEPS)
     own, metrics = read_json(folder / "args.json"), read_metrics(folder)
+    if "lam_lr" in own:
+        own.setdefault("lam_weight_decay", None)  # a preset has set it since it was added, so its absence counts
     policies = {int(name.removeprefix("policy-")): value for name, value in result.items() if "policy-" in name}
     usual = 5000 if args["quick"] else 128_000
     if args.get("laptop"):

@@ -84,3 +84,9 @@ def test_only_a_quick_start_that_began_with_other_flags_gets_them(updates):
     write_json(Path("runs/lapo/cheetah-run/start-sam/seed1/args.json"), {"lam_updates": updates, "seed": 1})
     printed, _ = make("--dry-run", "quickstart")
     assert printed.count("--weight-decay 1") == 2 * printed.count("--no-idm-mask") == (2 if updates == 500 else 0)
+
+
+@pytest.mark.parametrize(("stored", "count"), [({"seed": 1}, 0), ({"lam_weight_decay": None}, 1)])
+def test_a_cheetah_that_began_before_the_tuned_preset_keeps_its_command(stored, count):
+    write_json(Path("runs/fixed-camera/masklam/cheetah-run/laptop/seed1/args.json"), stored)
+    assert make("--dry-run", "cheetah")[0].count("--lam-lr 0.003") == count

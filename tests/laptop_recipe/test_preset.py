@@ -16,7 +16,7 @@ from preset_runs import METHODS
 
 import make_dataset
 import masklam
-from benchmarks.records import FORMER_LAM, with_former_preset
+from benchmarks.records import FORMER_LAM, UNTUNED, with_former_preset
 from common import evaluation
 from common.cli import UserError, read_json, write_json
 from laptop_recipe import flags, progress
@@ -75,8 +75,9 @@ def test_a_released_copy_keeps_its_defaults(script, released):
 def test_the_flags_of_the_former_preset_give_it(script, env, released):
     _, *words = with_former_preset(f"{script}.py --laptop", env).split()
     former = replace(released(script)["defaults"](env, False, True), compile=False)
-    assert vars(parsed(importlib.import_module(script), env, words)) == vars(former) | vars(flags.PolicyFlags())
-    assert all(each in (ROOT / "docs/upgrading.md").read_text() for each in FORMER_LAM.values())
+    added = vars(flags.PolicyFlags()) | {"lam_weight_decay": None}
+    assert vars(parsed(importlib.import_module(script), env, words)) == vars(former) | added
+    assert all(each in (ROOT / "docs/upgrading.md").read_text() for each in (FORMER_LAM | UNTUNED).values())
 
 
 @pytest.mark.parametrize("env", ENVS)
@@ -110,28 +111,3 @@ def test_a_long_stage_says_its_time_without_that_of_compiling(monkeypatch, capsy
         clock.monotonic.return_value = 500 + 0.3 * step
         stage.log_and_save(step, {"loss": torch.ones(())})
     assert capsys.readouterr().out == "lam: 10,000 updates, about 49 minutes left at this speed\n"
-
-
-def test_the_manual_has_the_recorded_results_of_the_plain_command():
-    for run in read_json(ROOT / "benchmarks/results/default_cpu.json")["runs"]:
-        script, env = re.fullmatch(
-            r"python (\S+) --env (\S+) --mask-source sam --capture-video", run["command"]
-        ).groups()
-        data = make_dataset.settings_of(make_dataset.defaults(env, False, True))
-        assert all(data[name] == run["data"][name] for name in data.keys() & run["data"].keys())
-        (labels,) = masklam.defaults(env, False, True).num_labels
-        policy = run[f"policy-{labels}"]
-        score = 100 * policy["success_rate"] if env == "push" else policy["return"]
-        errors = " | ".join(f"{run[name]['nmse']:.3f}" for name in ("trained", "untrained", f"decoder-{labels}"))
-        assert f"| {env} | `{script}` | {errors} | {score:.0f} (" in (ROOT / "docs/results.md").read_text()
-        (row,) = re.findall(rf"^\| {env} \|.*", (ROOT / "README.md").read_text(), re.MULTILINE)
-        assert row.split("|")[4 if script == "masklam.py" else 5].strip() == f"{score:.0f}"
-
-
-def test_the_manual_has_the_recorded_returns_of_other_policies():
-    for flag, runs in read_json(ROOT / "benchmarks/results/default_cpu.json")["with_flags"].items():
-        for pair in zip(runs[::2], runs[1::2], strict=True):
-            assert [run["command"].split()[1] for run in pair] == ["masklam.py", "lapo.py"]
-            policies = [run["policy-4000"] for run in pair]
-            cells = ["{:.0f} ({:.0f} to {:.0f})".format(each["return"], *each["return_ci95"]) for each in policies]
-            assert " | ".join([pair[0]["data"]["env"], f"`{flag}`", *cells]) in (ROOT / "docs/results.md").read_text()

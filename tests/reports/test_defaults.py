@@ -1,13 +1,20 @@
 """reproduce.py defaults: the scripts' plain commands, and their table."""
 
+import importlib
+import json
 import sys
 from pathlib import Path
 
 import pytest
+from checkout import ROOT
 
+import make_dataset
 import reproduce
-from common.cli import UserError, write_json
+from benchmarks import main_table
+from common.cli import UserError, read_json, write_json
 from common.tasks import TASKS
+from reports import defaults, recorded
+from reports.runs import read_runs
 
 
 @pytest.fixture(autouse=True)
@@ -20,12 +27,18 @@ def printed(capsys, **flags):
     return capsys.readouterr().out.splitlines()
 
 
+def cells(lines):
+    return [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines if line.startswith("| ")]
+
+
 def write_run(script, seed, results, env="push", more="", backgrounds="synthetic"):
     args = {"env": env, "seed": seed, "quick": False, "laptop": True, "distractors": True, "variant": ""}
     args |= {"mask_source": "sam", "lam_lr": 1}
     difference = f"laptop_mask-source=sam{more}"
     folder = Path("runs", script, env, difference, f"seed{seed}")
-    write_json(folder / "result.json", {"script": script, "difference": difference, "args": args} | results)
+    stages = {"lam": {"commit": "abc", "machine": "cpu"}}
+    result = {"script": script, "difference": difference, "args": args, "stages": stages}
+    write_json(folder / "result.json", result | results)
     write_json(folder / "args.json", {"data.backgrounds": backgrounds, "data.sam masks": {"distilled": True}})
     (folder / "metrics.jsonl").touch()
 
@@ -68,13 +81,65 @@ def test_the_table_averages_all_seeds_of_a_command_and_nothing_else(capsys):
     policy = {"policy-4000": {"return": TASKS["hopper-hop"].expert_score / 4}}
     write_run("bc", 1, policy, "hopper-hop")
     write_run("idm", 1, policy | {"idm-4000": {"nmse": 0.7}}, "hopper-hop")
-    rows = [line.split("|")[1:-1] for line in printed(capsys, table=True) if line.startswith("| ")]
-    assert [[cell.strip() for cell in row] for row in rows[1:]] == [
-        ["hopper-hop", "BC", "4,000", "1", "", "0.25"],
-        ["", "IDM", "4,000", "1", "0.700", "0.25"],
-        ["push", "MaskLAM", "2,000", "3", "0.200 ± 0.248", "0.40 ± 0.50"],
-        ["", "MaskLAM (lam-lr=1)", "2,000", "1", "0.300", "0.60"],
-        ["", "mine", "2,000", "1", "0.300", "0.60"],
+    assert cells(printed(capsys, table=True))[1:6] == [
+        ["hopper-hop", "BC", "4,000", "1", "", "", "0.25"],
+        ["", "IDM", "4,000", "1", "", "0.700", "0.25"],
+        ["push", "MaskLAM", "2,000", "3", "0.200 ± 0.248", "", "0.40 ± 0.50"],
+        ["", "MaskLAM (lam-lr=1)", "2,000", "1", "0.300", "", "0.60"],
+        ["", "mine", "2,000", "1", "0.300", "", "0.60"],
     ]
     with pytest.raises(UserError, match="no finished runs of the defaults"):
         printed(capsys, table=True, env=["reach"])
+
+
+def test_the_record_takes_only_plain_commands_and_stands_beside_a_users_row(capsys, monkeypatch):
+    monkeypatch.setattr(recorded, "fingerprint", lambda data_dir, env: "frames")
+    monkeypatch.setattr(defaults, "RECORD", Path("record.json"))
+    results = {"trained": {"nmse": 0.3}, "decoder-2000": {"nmse": 0.1}, "policy-2000": {"success_rate": 0.5}}
+    write_run("mine", 1, results)
+    write_run("masklam", 1, results, more="_lam-lr=1")
+    write_run("lapo", 1, {"trained": {"nmse": 0.5}})
+    with pytest.raises(UserError, match="no finished run"):
+        main_table.main(main_table.Args(record=defaults.RECORD))
+    write_run("masklam", 2, results)
+    main_table.main(main_table.Args(record=defaults.RECORD))
+    assert [(run["script"], run["seed"]) for run in read_json(defaults.RECORD)["runs"]] == [("masklam", 2)]
+    lines = printed(capsys, table=True)
+    ours = cells(lines[lines.index("Our record:") :])
+    assert ours[1:] == [["push", "MaskLAM", "2,000", "1", "0.300", "0.100", "0.50"]]
+
+
+def test_the_recorded_runs_have_todays_defaults():
+    for run in read_json(defaults.RECORD)["runs"]:
+        module = importlib.import_module(
+            f"baselines.{run['script']}" if run["script"] in ("bc", "idm") else run["script"]
+        )
+        today = json.loads(json.dumps(vars(module.defaults(run["env"], False, True)), default=str))
+        finite = {
+            flag: value for flag, value in run["defaults"].items() if today[flag.replace("-", "_")] != float("inf")
+        }
+        assert "policy-updates" in finite and finite == {flag: today[flag.replace("-", "_")] for flag in finite}
+        data = make_dataset.settings_of(make_dataset.defaults(run["env"], False, True))
+        stored = {name.removeprefix("data."): value for name, value in json.loads(run["data"]).items()}
+        assert stored["train_transitions"] and all(data[name] == stored[name] for name in data.keys() & stored.keys())
+
+
+def test_the_manual_has_the_recorded_table():
+    expected = cells(defaults.table(defaults.policies(recorded.read(defaults.RECORD), defaults.ENVS)).splitlines())
+    assert cells((ROOT / "docs/results.md").read_text().splitlines())[: len(expected)] == expected
+    for run in read_json(defaults.RECORD)["runs"]:
+        if run["script"] in ("masklam", "lapo") and (run["env"], run["seed"]) == ("cheetah-run", 1):
+            assert f" {run['return']:.0f}" in (ROOT / "README.md").read_text()
+
+
+def test_a_run_with_an_earlier_preset_is_named_and_never_averaged_with_todays(capsys):
+    def write(seed, settings):
+        write_run("masklam", seed, {"trained": {"nmse": 0.3}, "policy-2000": {"success_rate": 0.5}})
+        (path,) = Path("runs").glob(f"**/seed{seed}/args.json")
+        write_json(path, read_json(path) | {"lam_lr": today.lam_lr} | settings)
+
+    today = importlib.import_module("masklam").defaults("push", False, True)
+    write(1, {})
+    assert cells(printed(capsys, table=True))[1][1] == "MaskLAM (earlier preset)"
+    write(2, {"lam_weight_decay": today.lam_weight_decay})
+    assert len({str(notes) for notes in read_runs(Path("runs")).notes}) == 2

@@ -1,0 +1,91 @@
+"""Each method's --laptop has the winner of its recorded search, and commands with other networks keep their values."""
+
+import importlib
+import runpy
+import sys
+from dataclasses import replace
+from unittest import mock
+
+import pytest
+import tyro
+from checkout import ROOT
+
+import lapo
+from baselines import bc
+from benchmarks.records import untuned
+from common.cli import read_json
+from laptop_recipe import flags
+from reports import protocol
+
+SUITES = {"walker-run": "hopper-hop", "push": "pick-place"}  # the grid's task, and another of its suite
+
+
+class Parsed(Exception):
+    pass
+
+
+def command_args(command, monkeypatch):
+    """The arguments with which the script would begin to train."""
+
+    def parse(*args, cli=tyro.cli, **options):
+        raise Parsed(cli(*args, **options))
+
+    script, *words = command.removeprefix("python ").split()
+    monkeypatch.setattr(sys, "argv", [script, *words])
+    with mock.patch("tyro.cli", parse), mock.patch("common.cli.start_script"), pytest.raises(Parsed) as parsed:
+        runpy.run_path(str(ROOT / script), run_name="__main__")
+    return parsed.value.args[0]
+
+
+@pytest.mark.parametrize(("tuned_on", "env"), SUITES.items())
+@pytest.mark.parametrize("row", protocol.TUNED)
+def test_the_preset_is_the_best_point_of_a_grid_that_went_beyond_its_edge(row, tuned_on, env):
+    errors = protocol.grid_errors(row, tuned_on)
+    assert len(errors) == 5 and errors.keys() == set(protocol.points(errors))
+    args = importlib.import_module(protocol.ROWS[row].removesuffix(".py")).defaults(env, False, True)
+    assert (args.lam_lr, args.lam_weight_decay) == min(errors, key=errors.get)
+    assert args.weight_decay == bc.defaults(env, False, True).weight_decay  # all policies train alike
+
+
+@pytest.mark.parametrize("env", ["cheetah-run", "push"])
+def test_lapo_has_the_networks_whose_decoded_actions_were_best(env, monkeypatch):
+    runs = read_json(ROOT / "benchmarks/results/tuning_cpu.json")["runs"]
+    runs = [run for run in runs if run["data"]["env"] == env and "--lam-lr" not in run["command"]]
+    best = min(runs, key=lambda run: run.get("decoder-4000", run.get("decoder-2000"))["nmse"])
+    found = command_args(untuned(best["command"].removeprefix("python ")), monkeypatch)
+    preset = command_args(f"lapo.py --env {env} --laptop", monkeypatch)
+    for name in ("warp", "frame_codes", "predict_later", "max_offset", "lam_updates"):
+        assert getattr(preset, name) == getattr(found, name)
+
+
+@pytest.mark.parametrize(("flag", "lr"), [("--part-motion", 0.003), ("--keypoint-flow", 0.01)])
+def test_another_idm_does_not_get_the_tuned_settings(flag, lr, monkeypatch):
+    args = command_args(f"lapo.py --env push --laptop {flag}", monkeypatch)
+    assert (args.warp, args.max_offset, args.lam_lr, args.lam_weight_decay) == (True, 4, lr, None)
+
+
+@pytest.mark.parametrize("script", ["lapo.py", "masklam.py", "lapo_slots.py"])
+def test_a_given_weight_decay_reaches_stage_1(script, monkeypatch):
+    command = f"{script} --env push --laptop --weight-decay 0.7"
+    assert command_args(command, monkeypatch).lam_weight_decay is None
+    assert command_args(f"{command} --lam-weight-decay 2", monkeypatch).lam_weight_decay == 2
+
+
+@pytest.mark.parametrize("script", ["laof.py", "laom_labels.py"])
+def test_it_does_not_reach_a_stage_1_that_always_had_its_own(script, monkeypatch):
+    plain, given = (
+        command_args(f"{script} --env push --laptop {flag}", monkeypatch) for flag in ("", "--weight-decay 7")
+    )
+    assert given.lam_weight_decay == plain.lam_weight_decay is not None
+
+
+@pytest.mark.parametrize("table", ["LAPTOP_LAM", "LAPTOP_DMW"])
+def test_a_programs_value_in_a_table_overrules_the_tuned_one(table):
+    with mock.patch.dict(getattr(lapo, table, None) or getattr(flags, table), lam_lr=0.02, weight_decay=0.7):
+        args = lapo.defaults("push", False, True)
+    assert (args.lam_lr, args.lam_weight_decay, args.warp) == (0.02, None, False)
+
+
+def test_a_program_can_add_keypoints_to_lapos_preset():
+    args = replace(lapo.defaults("push", False, True), keypoint_flow=True)
+    assert (args.warp, args.max_offset) == (True, 4)
