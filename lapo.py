@@ -157,7 +157,7 @@ LAPTOP_SUITES = {"dcs": {"lam_updates": 1600}, "dmw": {"lam_updates": 1200}}
 LAPTOP_TUNED = flags.Tuned(  # the best networks of equal cost, and their best points of reproduce.py grid
     LAPTOP_LAM,
     dcs={"lam_lr": 0.003, "lam_weight_decay": 0.1},
-    dmw={"lam_lr": 0.003, "lam_weight_decay": 1.0, "warp": False, "max_offset": 1},
+    dmw={"lam_lr": 0.001, "lam_weight_decay": 3.0, "warp": False, "max_offset": 1},
 )
 KEYPOINT_LAM = {"lam_lr": 0.01, "batch_size": 16, "lam_updates": 2000}  # if the command has --keypoint-flow too
 GPU_GIB = {"dcs": 9, "dmw": 9}  # estimated memory of the defaults; a smaller GPU runs --laptop
