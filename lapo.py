@@ -154,10 +154,10 @@ QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minut
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 LAPTOP_LAM = dict(flags.WARP_LAM)
 LAPTOP_SUITES = {"dcs": {"lam_updates": 1600}, "dmw": {"lam_updates": 1200}}
-LAPTOP_TUNED = flags.Tuned(  # the best networks of equal cost, and their best points of reproduce.py grid
+LAPTOP_TUNED = flags.Tuned(  # the best networks of equal cost and their optimizer; see benchmarks/README.md
     LAPTOP_LAM,
     dcs={"lam_lr": 0.003, "lam_weight_decay": 0.1},
-    dmw={"lam_lr": 0.001, "lam_weight_decay": 3.0, "warp": False, "max_offset": 1},
+    dmw={"lam_lr": 0.003, "lam_weight_decay": 1.0, "warp": False, "max_offset": 1},
 )
 KEYPOINT_LAM = {"lam_lr": 0.01, "batch_size": 16, "lam_updates": 2000}  # if the command has --keypoint-flow too
 GPU_GIB = {"dcs": 9, "dmw": 9}  # estimated memory of the defaults; a smaller GPU runs --laptop

@@ -28,6 +28,11 @@ from trained.inference import TrainedRun
 from trained.loading import saved_package
 
 GOLDEN = Path(__file__).with_name("golden_losses.json")  # as a304826 computes them
+UNTUNED = {  # the flags of docs/upgrading.md, for the tasks of these cases
+    "masklam": "--lam-lr 0.003 --lam-weight-decay None",
+    "laom_labels": "--lam-lr 0.006 --lam-weight-decay 1",
+    "laof": "--lam-lr 0.006 --lam-weight-decay 0.5",
+}
 
 
 @pytest.fixture(autouse=True)
@@ -43,7 +48,9 @@ def workspace(data_dir, folder, tmp_path, monkeypatch):
 def test_golden_losses(case, double_precision, monkeypatch):
     monkeypatch.setattr(Dataset, "load", lambda self, name, load=Dataset.load: load(self, name).astype(float))
     monkeypatch.setitem(masklam.LAPTOP_LAM, "idm_mask", True)  # the default of a304826
-    preset_runs.run(*case.split(":"))
+    script, preset, task, *own_flags = case.split(":")
+    untuned = UNTUNED.get(script, "") if preset == "laptop" else ""
+    preset_runs.run(script, preset, task, " ".join([untuned, *own_flags]))
     losses = [line["loss"] for line in read_metrics(next(Path("runs").rglob("seed1")))]
     assert losses == pytest.approx(read_json(GOLDEN)[case], rel=1e-5)
 

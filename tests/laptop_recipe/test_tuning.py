@@ -17,6 +17,7 @@ from common.cli import read_json
 from laptop_recipe import flags
 from reports import protocol
 
+TUNING = ROOT / "benchmarks/results/tuning_cpu.json"
 SUITES = {"walker-run": "hopper-hop", "push": "pick-place"}  # the grid's task, and another of its suite
 
 
@@ -42,6 +43,10 @@ def command_args(command, monkeypatch):
 def test_the_preset_is_the_best_point_of_a_grid_that_went_beyond_its_edge(row, tuned_on, env):
     errors = protocol.grid_errors(row, tuned_on)
     assert len(errors) == 5 and errors.keys() == set(protocol.points(errors))
+    if (row, tuned_on) == ("LAPO", "push"):  # near chance in the grid, so its two best points ran on synthetic clips
+        runs = {run["command"].partition("--variant ")[2].split()[0]: run for run in read_json(TUNING)["runs"]}
+        best = sorted(errors, key=errors.get)[:2]
+        errors = {(lr, decay): runs[f"{lr}_{decay}"]["decoder-2000"]["nmse"] for lr, decay in best}
     args = importlib.import_module(protocol.ROWS[row].removesuffix(".py")).defaults(env, False, True)
     assert (args.lam_lr, args.lam_weight_decay) == min(errors, key=errors.get)
     assert args.weight_decay == bc.defaults(env, False, True).weight_decay  # all policies train alike
@@ -49,7 +54,7 @@ def test_the_preset_is_the_best_point_of_a_grid_that_went_beyond_its_edge(row, t
 
 @pytest.mark.parametrize("env", ["cheetah-run", "push"])
 def test_lapo_has_the_networks_whose_decoded_actions_were_best(env, monkeypatch):
-    runs = read_json(ROOT / "benchmarks/results/tuning_cpu.json")["runs"]
+    runs = read_json(TUNING)["runs"]
     runs = [run for run in runs if run["data"]["env"] == env and "--lam-lr" not in run["command"]]
     best = min(runs, key=lambda run: run.get("decoder-4000", run.get("decoder-2000"))["nmse"])
     found = command_args(untuned(best["command"].removeprefix("python ")), monkeypatch)

@@ -126,7 +126,8 @@ def test_the_recorded_runs_have_todays_defaults():
 
 def test_the_manual_has_the_recorded_table():
     expected = cells(defaults.table(defaults.policies(recorded.read(defaults.RECORD), defaults.ENVS)).splitlines())
-    assert cells((ROOT / "docs/results.md").read_text().splitlines())[: len(expected)] == expected
+    section = (ROOT / "docs/results.md").read_text().partition("## The main table")[2]
+    assert cells(section.splitlines())[: len(expected)] == expected
     for run in read_json(defaults.RECORD)["runs"]:
         if run["script"] in ("masklam", "lapo") and (run["env"], run["seed"]) == ("cheetah-run", 1):
             assert f" {run['return']:.0f}" in (ROOT / "README.md").read_text()
