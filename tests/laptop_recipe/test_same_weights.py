@@ -50,6 +50,8 @@ def workspace(released, tmp_path, monkeypatch):
     monkeypatch.setitem(masklam.LAPTOP_LAM, "idm_mask", True)  # the defaults of a304826
     monkeypatch.setitem(laof.DCS, "gaussian_idm", False)
     monkeypatch.setitem(lapo_slots.DCS, "gelu_mlp", False)
+    for script in METHODS:
+        monkeypatch.setattr(f"{script}.LAPTOP_TUNED", None)
     for name in ("data", "raft.pth"):
         Path(name).symlink_to(released / name)
 
