@@ -4,6 +4,7 @@
     python reproduce.py main-table --env cheetah-run --jobs 4        # runs four at a time, one per GPU
     python reproduce.py all --slurm partition=gpu time=48:00:00      # submits them as job arrays
     python reproduce.py defaults --laptop                            # runs every script's preset, with policies
+    python reproduce.py claims --laptop                              # tests the paper's claims with those presets
     python reproduce.py benchmark --laptop                           # runs our benchmark, with both probes
     python reproduce.py all --laptop                                 # runs the paper's at a laptop's size
     python make_figures.py                                           # tables and figures of what is there
@@ -36,7 +37,7 @@ from common.installation import python_command, require_extra
 from common.missing_data import FALLBACK, preset_of
 from common.system import cpu_count
 from common.tasks import TASKS
-from reports import defaults, overnight, protocol, protocol_results, recorded
+from reports import default_claims, defaults, overnight, protocol, protocol_results, recorded
 from reports.flags import DATA_SCRIPTS, SOURCES, by_field, check_flags, flags_for, value_of
 from reports.jobs import Step, check_gpus, job_limits, run_plan
 from reports.jobs import run_here as run_here
@@ -49,7 +50,8 @@ from reports.slurm import MAX_ARRAY_SIZE, submit_plan
 from reports.slurm import submit as submit
 from reports.summary import summary
 
-OUR_EXPERIMENTS = (*protocol.EXPERIMENTS, "defaults")
+ON_PRESETS = ("defaults", "claims")  # these have the datasets and folders of a script's plain command
+OUR_EXPERIMENTS = (*protocol.EXPERIMENTS, *ON_PRESETS)
 
 
 @dataclass
@@ -67,10 +69,12 @@ class Args:
             "benchmark",
             "grid",
             "defaults",
+            "claims",
         ]
     ]
     """clean: the main table without distractors; all: each of the paper's; benchmark: ours, which grid tunes;
-    defaults: each script with --mask-source sam --laptop alone, in the scripts' own folders"""
+    defaults: each script with --mask-source sam --laptop alone, in the scripts' own folders; claims: the paper's
+    claims, tested with those runs and datasets"""
     env: list[str] = field(default_factory=list)
     """tasks; none: those of the paper's experiment"""
     methods: list[str] = field(default_factory=list)
@@ -143,12 +147,15 @@ def planned_runs(args: Args) -> list[tuple[str, str, int]]:
     """The task, script with flags, and seed of each run of the chosen experiments."""
     if args.experiment in protocol.EXPERIMENTS:
         return protocol.planned_runs(args.experiment, args.env, args.methods, args.seeds)
+    seeds = range(1, 1 + (SEEDS if args.seeds is None else args.seeds))
     if args.experiment == "defaults":
-        scripts = map(defaults.script_of, args.methods or defaults.ROWS)
-        seeds = range(1, 1 + (SEEDS if args.seeds is None else args.seeds))
-        return list(itertools.product(args.env or defaults.ENVS, scripts, seeds))
+        runs = [" ".join([defaults.script_of(row), *defaults.MASKS]) for row in args.methods or defaults.ROWS]
+        return list(itertools.product(args.env or defaults.ENVS, runs, seeds))
     if args.methods and args.experiment not in ("main-table", "clean", "label-budget"):
         raise UserError(f"--methods is for main-table, clean and label-budget; {args.experiment} has its own")
+    if args.experiment == "claims":
+        envs = args.env or default_claims.ENVS
+        return [(env, run, seed) for env in envs for seed in seeds for run in default_claims.commands(env)]
     rows = METHODS | EXTRA_METHODS
     built_in = {*rows, *(command.partition(".py")[0] for command in METHODS.values())}
     if missing := [name for name in args.methods if name not in built_in and not Path(f"{name}.py").exists()]:
@@ -191,11 +198,11 @@ def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
             print(f"{script} runs without {', '.join(left_out)}, which it does not have", file=sys.stderr)
     for env, run, seed in planned_runs(args):
         script, *flags = run.split()
-        if flags[:1] == ["--mask-source"]:
+        if flags[:1] == ["--mask-source"] and args.experiment not in ON_PRESETS:
             flags[1] = sam_masks(args.data_dir / env, distilled=flags[1] == "sam-distilled")
-        if args.experiment == "defaults":
-            flags = defaults.MASKS
-        command = python(script, env, args, "--seed", str(seed), *flags, *passed_on[script])
+        command = python(
+            script, env, with_data_of(args, render_of(run)), "--seed", str(seed), *flags, *passed_on[script]
+        )
         name = re.sub(r" --(num-labels|stages)( \w+)+", "", f"{run} --env {env} --seed {seed}")
         name = name.replace(f" {overnight.UNMASKED_IDM}", "")  # the same run as without that flag
         if args.experiment in protocol.EXPERIMENTS:
@@ -208,6 +215,12 @@ def run_commands(args: Args, further: list[str]) -> dict[str, dict[str, str]]:
 
 def render_of(command: str) -> str:
     return "clean" if "--no-distractors" in with_switches(command.split(), ["distractors"]) else "distractor"
+
+
+def with_data_of(args: Args, render: str) -> Args:
+    """The arguments with the folder of a render's datasets. Only the claims keep their clean frames apart."""
+    is_apart = args.experiment == "claims" and render == "clean"
+    return replace(args, data_dir=args.data_dir / default_claims.CLEAN_DATA) if is_apart else args
 
 
 def render_flags(settings: Path, commands: list[str]) -> list[str]:
@@ -232,6 +245,8 @@ def is_distilled(args: Args, settings: Path, runs: dict[str, str]) -> bool:
     """Whether masks are, or will be. With a preset `sam` is, as in the scripts, unless the row MaskLAM@SAM needs it."""
     if settings.exists():
         return bool(read_json(settings).get("distilled"))
+    if settings.stem == "sam" and args.experiment in ON_PRESETS:
+        return True
     if settings.stem == "sam":
         return (args.quick or args.laptop) and not any("mask-source=sam_" in name for name in runs)
     return settings.stem == "sam-distilled"
@@ -249,13 +264,19 @@ def data_steps(
         words = ["--quick"] if args.quick else []
         if args.experiment in protocol.EXPERIMENTS:
             words = protocol.dataset_flags(args.experiment, env)
-        elif args.experiment == "defaults":
+        elif args.experiment in ON_PRESETS:
             words = ["--laptop"]
         elif args.laptop:
             words = overnight.dataset_flags(env, needs_clean="clean" in map(render_of, runs.values()))
         words += ["--backgrounds", args.backgrounds, *for_dataset]
         steps[dataset] = Step({dataset: python("make_dataset.py", env, args, *words)})
     needs = dict.fromkeys(runs, dataset)
+    if (clean := with_data_of(args, "clean")) != args:
+        step = "" if is_there(clean, env, render="clean") else f"data_{env}_clean"
+        needs |= {name: step for name in runs if render_of(runs[name]) == "clean"}
+        if step:
+            words = ["--laptop", "--backgrounds", args.backgrounds, *for_dataset, "--renders", "clean"]
+            steps[step] = Step({step: python("make_dataset.py", env, clean, *words)})
     sources = {name: value_of(shlex.split(command), "mask_source", "gt").split("+") for name, command in runs.items()}
     for masks in ("sam", "sam-tracked", "sam-distilled"):
         settings = args.data_dir / env / f"{masks}.json"
@@ -315,8 +336,8 @@ def warn_of_other_data(args: Args, env: str, steps: list[str], further: list[str
 
 
 def gigabytes_of(args: Args, env: str) -> float:
-    if args.experiment == "defaults":
-        return defaults.GIGABYTES
+    if args.experiment in ON_PRESETS:
+        return defaults.GIGABYTES * (2 if args.experiment == "claims" else 1)
     return overnight.gigabytes(env) if args.laptop else dataset_gigabytes(env, args.quick)
 
 
@@ -353,6 +374,9 @@ def print_table(args: Args) -> None:
     if args.experiment == "defaults":
         print(f"\n{defaults.summary(args.runs_dir, args.env or defaults.ENVS)}")
         return
+    if args.experiment == "claims":
+        print(f"\n{default_claims.summary(args.runs_dir, args.env or default_claims.ENVS)}")
+        return
     runs = read_runs(args.runs_dir)
     runs = runs[(runs.quick == args.quick) & runs.env.isin(args.env or runs.env)]
     if runs.empty:
@@ -373,11 +397,12 @@ def laptop_defaults(args: Args) -> Args:
     is_ours = args.experiment in OUR_EXPERIMENTS
     data_dir = Args.data_dir / args.experiment if is_ours else overnight.DATA_DIR
     runs_dir = Args.runs_dir / args.experiment if is_ours else overnight.RUNS_DIR
-    if args.experiment == "defaults":
+    if args.experiment in ON_PRESETS:
         if args.backgrounds != "synthetic" and (
             args.backgrounds != Args.backgrounds or "backgrounds" in by_field(sys.argv)
         ):
-            raise UserError(f"--backgrounds {args.backgrounds}: defaults has the scripts' own synthetic backgrounds")
+            cause = f"{args.experiment} has the scripts' own synthetic backgrounds"
+            raise UserError(f"--backgrounds {args.backgrounds}: {cause}")
         args, data_dir, runs_dir = replace(args, backgrounds="synthetic"), Args.data_dir, Args.runs_dir
     return replace(
         args,

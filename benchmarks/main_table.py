@@ -1,18 +1,32 @@
-"""Adds the finished runs of reproduce.py defaults to their record, and prints the manual's table.
+"""Adds the finished runs of reproduce.py defaults and claims to their record, and prints the manual's tables.
 
-python -m benchmarks.main_table
+python -m benchmarks.main_table --figure docs/main-table.png
 """
 
 from __future__ import annotations
 
+import json
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+import pandas as pd
 import tyro
 
+from common import pictures
 from common.cli import UserError, start_script
-from reports import defaults, recorded
+from common.intervals import mean_interval
+from reports import claims, default_claims, defaults, recorded
+from reports.overnight import suite_of
+from reports.paper import SEEDS
 from reports.runs import read_runs
+
+NAMES = {"BC": "behavior cloning", "IDM": "supervised IDM"}
+COLORS = {"MaskLAM": "C0", "BC": "0.8", "IDM": "0.8"}
+AXES = {
+    "score": "score relative to the expert (higher is better)",
+    "nmse": "linear-probe NMSE at k = 1 (lower is better)",
+}
 
 
 @dataclass
@@ -22,16 +36,84 @@ class Args:
     record: Path = defaults.RECORD
     allow_other_frames: bool = False
     """add runs whose frames differ from the record's, as the Control Suite's do by another processor's rounding"""
+    figure: Path | None = None
+    """where to draw the table"""
+
+
+def cells_of(runs: pd.DataFrame) -> pd.DataFrame:
+    """The policies of the plain commands, from the rows of `read_runs` or of a record."""
+    cells = defaults.policies(runs, defaults.ENVS)
+    if cells.empty:
+        return cells
+    has_usual_labels = cells.labels == cells.env.map(suite_of).map(defaults.LABELS)
+    return cells[cells.method.isin(defaults.ROWS) & has_usual_labels]
+
+
+def tasks_of(cells: pd.DataFrame) -> list[str]:
+    return [env for env in defaults.ENVS if env in set(cells.env)]
+
+
+def seeds_of(cells: pd.DataFrame, row: str, env: str, metric: str) -> pd.Series:
+    return cells[metric][(cells.method == row) & (cells.env == env)].dropna()
+
+
+def table(cells: pd.DataFrame, metrics: Sequence[str] = ("nmse", "score")) -> str:
+    """A row for each method, and a column for each task and metric. A ± over fewer than three seeds says so."""
+
+    def text(row: str, env: str, metric: str) -> str:
+        seeds = seeds_of(cells, row, env, metric)
+        count = f" ({len(seeds)} seeds)" if 1 < len(seeds) < SEEDS else ""
+        return defaults.cell(seeds, defaults.DIGITS[metric]) + count
+
+    columns = [(env, metric) for env in tasks_of(cells) for metric in metrics]
+    titles = [f"{env}: " * (metric == metrics[0]) + defaults.TITLES[metric] for env, metric in columns]
+    rows = [[NAMES.get(row, row), *(text(row, *column) for column in columns)] for row in defaults.ROWS]
+    lines = [f"| {' | '.join(row)} |".replace("  ", " ") for row in (["method", *titles], *rows) if any(row[1:])]
+    return "\n".join([lines[0], "|---" * (1 + len(columns)) + "|", *lines[1:]])
+
+
+def draw(cells: pd.DataFrame, path: Path) -> None:
+    """Draws a panel for each metric and task, with a bar for each method and its interval over seeds."""
+    tasks = tasks_of(cells)
+    figure = pictures.plt.figure(figsize=(1.6 + max(2.2 * len(tasks), 6), 5.4), layout="constrained")
+    for panel, (metric, title) in zip(figure.subfigures(len(AXES)), AXES.items()):
+        rows = [row for row in defaults.ROWS if cells[metric][cells.method == row].notna().any()]
+        axes = panel.subplots(1, len(tasks), sharex=True, sharey=True, squeeze=False)[0]
+        for axis, env in zip(axes, tasks):
+            for place, row in enumerate(rows):
+                seeds = seeds_of(cells, row, env, metric)
+                if seeds.empty:
+                    axis.text(0.01, place, "not run", color="0.4", va="center", size="small")
+                    continue
+                interval = mean_interval(seeds.tolist())
+                margin = interval[1] - seeds.mean() if interval else None
+                bar = axis.barh(place, seeds.mean(), xerr=margin, capsize=3, color=COLORS.get(row, "0.55"))
+                axis.bar_label(bar, fmt="%.2f", padding=3, size="small")
+            axis.set(title=env, xlim=(0, 1.15), xticks=[0, 0.5, 1], ylim=(len(rows) - 0.5, -0.5))
+            axis.spines[["top", "right"]].set_visible(False)
+        axes[0].set_yticks(range(len(rows)), [NAMES.get(row, row) for row in rows])
+        panel.supxlabel(title, size="medium")
+    pictures.save(figure, path)
+
+
+def without_clips(data: str) -> str:
+    """A dataset's settings without the names of its clips, which would be half of the record."""
+    return json.dumps({name: value for name, value in json.loads(data).items() if name != "data.clips"})
 
 
 def main(args: Args) -> None:
     runs = defaults.with_earlier_presets(read_runs(args.runs_dir))
-    cells = defaults.policies(runs, defaults.ENVS)
-    plain = runs[runs.folder.isin(cells.folder[cells.method.isin(defaults.ROWS)])] if len(cells) else cells
+    plain = runs[runs.folder.isin([*cells_of(runs).get("folder", []), *default_claims.planned(runs).folder])]
     if plain.empty:
-        raise UserError(f"{args.runs_dir} has no finished run of reproduce.py defaults --laptop")
+        raise UserError(f"{args.runs_dir} has no finished run of reproduce.py defaults --laptop, or of claims")
+    plain = plain.assign(data=plain.data.map(without_clips))
     recorded.write(plain, args.data_dir, args.record, args.allow_other_frames, ["defaults", "data"])
-    print(defaults.table(defaults.policies(recorded.read(args.record), defaults.ENVS)))
+    runs = recorded.read(args.record)
+    if len(cells := cells_of(runs)):
+        print(table(cells), table(cells, ["action_nmse"]), sep="\n\n", end="\n\n")
+        if args.figure:
+            draw(cells, args.figure)
+    print(claims.markdown(runs, is_short=True, claims=default_claims.claims_on(default_claims.ENVS)))
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Literal, NamedTuple, get_args
 
@@ -39,11 +40,13 @@ class Runs:
     """The runs of one command, or of a name in TUNED.
 
     budget: the place of a label budget in BUDGETS; None: the NMSE counts, not a score.
+    labels: another number of labels for that budget.
     """
 
     command: str
     render: str = "distractors"
     budget: int | None = None
+    labels: int | None = None
 
 
 @dataclass(frozen=True)
@@ -186,40 +189,63 @@ def select(runs: pd.DataFrame, wanted: Runs, env: str) -> pd.DataFrame:
     return runs[is_wanted & (runs.env == env) & (runs.render == wanted.render)]
 
 
-def seed_margin(runs: pd.DataFrame) -> float:
-    """Half the 95% interval of one run's log NMSE, pooled over all that have several seeds; NaN if none has."""
-    cells = np.log(runs.nmse).groupby([runs.script, runs.flags_given.map(sorted).map(str), runs.env, runs.render])
-    freedom = (cells.count() - 1).clip(lower=0)
-    if not freedom.sum():
+def pooled_margin(cells: Sequence[Sequence[float]]) -> float:
+    """Half the 95% interval of one run's value, pooled over the cells that have several seeds; NaN if none has."""
+    repeated = [cell for cell in cells if len(cell) > 1]
+    if not repeated:
         return math.nan
-    return stats.t.ppf(0.975, freedom.sum()) * math.sqrt((cells.var() * freedom).sum() / freedom.sum())
+    freedom = sum(len(cell) - 1 for cell in repeated)
+    return stats.t.ppf(0.975, freedom) * math.sqrt(sum(len(cell) * np.var(cell) for cell in repeated) / freedom)
+
+
+def seed_margin(runs: pd.DataFrame) -> float:
+    """The `pooled_margin` of the log NMSE."""
+    cells = np.log(runs.nmse).groupby([runs.script, runs.flags_given.map(sorted).map(str), runs.env, runs.render])
+    return pooled_margin([cell.dropna().tolist() for _, cell in cells])
+
+
+def scores(runs: pd.DataFrame, wanted: Runs, env: str) -> list[Estimate]:
+    """Each seed's score relative to the expert, with its interval over episodes. It is empty if the NMSE counts."""
+    if wanted.budget is None:
+        return []
+    labels = wanted.labels or BUDGETS[suite_of(env)][wanted.budget]
+    score, expert = "success_rate" if env in DMW else "return", TASKS[env].expert_score
+    return [
+        Estimate(policy[score] / expert, np.ptp(policy.get(f"{score}_ci95") or [math.nan]) / 2 / expert)
+        for policies in select(runs, wanted, env).policies
+        for policy in policies
+        if policy["labels"] == labels
+    ]
 
 
 def measure(runs: pd.DataFrame, wanted: Runs, env: str) -> Estimate | None:
     """The log NMSE, or the score relative to the expert, as a mean over seeds; None without a run."""
-    seeds = select(runs, wanted, env)
     if wanted.budget is None:
-        probed = seeds.dropna(subset="nmse")
-        values, margins = np.log(probed.nmse).tolist(), probed.seed_margin.tolist()
+        probed = select(runs, wanted, env).dropna(subset="nmse")
+        seeds = list(map(Estimate, np.log(probed.nmse), probed.seed_margin))
     else:
-        labels = BUDGETS[suite_of(env)][wanted.budget]
-        score, expert = "success_rate" if env in DMW else "return", TASKS[env].expert_score
-        results = [policy for policies in seeds.policies for policy in policies if policy["labels"] == labels]
-        values = [policy[score] / expert for policy in results]
-        margins = [np.ptp(policy.get(f"{score}_ci95") or [math.nan]) / 2 / expert for policy in results]
-    return Estimate(np.mean(values), math.hypot(*margins) / len(values)) if values else None
+        seeds = scores(runs, wanted, env)
+        if "seed_margin" in runs and runs.seed_margin.notna().any():
+            seeds = [Estimate(seed.value, runs.seed_margin.max()) for seed in seeds]
+    if not seeds:
+        return None
+    values, margins = zip(*seeds)
+    return Estimate(np.mean(values), math.hypot(*margins) / len(values))
 
 
 def judge(runs: pd.DataFrame, comparison: Comparison) -> tuple[str, Verdict]:
     """A comparison's figure, and its verdict.
 
-    A score's interval is over episodes. That of NMSE is over the comparison's own seeds if all its runs are repeated,
-    and else over its tasks, if there are enough.
+    The interval is over the comparison's own seeds if all its runs are repeated. Otherwise that of a score is over
+    episodes, and that of NMSE is over the tasks, if there are enough.
     """
-    cells = [select(runs, side, env) for env in comparison.envs for side in (comparison.ours, comparison.other)]
-    is_repeated = all(cell.nmse.count() > 1 for cell in cells)
-    runs = pd.concat(cells)
-    runs["seed_margin"] = seed_margin(runs) if is_repeated else math.nan
+    sides = [(side, env) for env in comparison.envs for side in (comparison.ours, comparison.other)]
+    if is_score := comparison.ours.budget is not None:
+        cells = [[seed.value for seed in scores(runs, *side)] for side in sides]
+    else:
+        cells = [np.log(select(runs, *side).nmse.dropna()).tolist() for side in sides]
+    is_repeated = all(len(cell) > 1 for cell in cells)
+    runs = runs.assign(seed_margin=pooled_margin(cells) if is_repeated else math.nan)
     pairs = [(measure(runs, comparison.ours, env), measure(runs, comparison.other, env)) for env in comparison.envs]
     found = [(ours, other) for ours, other in pairs if ours and other]
     if not found:
@@ -227,8 +253,7 @@ def judge(runs: pd.DataFrame, comparison: Comparison) -> tuple[str, Verdict]:
     differences = [ours.value - other.value for ours, other in found]
     mean = np.mean(differences)
     margin = math.hypot(*(side.margin for pair in found for side in pair)) / len(found)
-    is_score = comparison.ours.budget is not None
-    covered = "episodes" if is_score else "seeds"
+    covered = "episodes" if is_score and not is_repeated else "seeds"
     if math.isnan(margin) and len(found) >= MIN_TASKS:
         margin, covered = np.ptp(mean_interval(differences) or []) / 2, "tasks"
     interval = np.array([mean - margin, mean, mean + margin])
@@ -271,8 +296,8 @@ def suite_row(
     return {"claim": claim.text, **cells, "verdict": verdicts[index]}
 
 
-def table(runs: pd.DataFrame, is_short: bool = False) -> pd.DataFrame:
-    """A row for each claim and suite, from the rows of `read_runs`.
+def table(runs: pd.DataFrame, is_short: bool = False, claims: Sequence[Claim] = ()) -> pd.DataFrame:
+    """A row for each claim and suite, from the rows of `read_runs`. The claims are CLAIMS unless others are given.
 
     A run matches no comparison if it has a further flag that not all have, or other code, data or preset than most.
     """
@@ -284,12 +309,12 @@ def table(runs: pd.DataFrame, is_short: bool = False) -> pd.DataFrame:
     runs = runs.assign(flags_given=[settings | more for settings, more in zip(runs.settings, notes)])
     runs = runs[["script", "flags_given", "env", "render", "nmse", "policies", "former_preset"]]
     suites = {"Control Suite": DCS, "Meta-World": DMW}
-    rows = (suite_row(runs, claim, *suite, is_short) for claim in CLAIMS for suite in suites.items())
+    rows = (suite_row(runs, claim, *suite, is_short) for claim in claims or CLAIMS for suite in suites.items())
     return pd.DataFrame(filter(None, rows))
 
 
-def markdown(runs: pd.DataFrame, is_short: bool = False) -> str:
+def markdown(runs: pd.DataFrame, is_short: bool = False, claims: Sequence[Claim] = ()) -> str:
     """`table` in Markdown."""
-    rows = table(runs, is_short)
+    rows = table(runs, is_short, claims)
     rows.loc[rows.claim.duplicated(), rows.columns.intersection(["claim", "the paper"])] = ""
     return escape_table(rows, escape_markdown).to_markdown(index=False)

@@ -28,10 +28,12 @@ ROWS = {
     "BC": "baselines.bc",
     "IDM": "baselines.idm",
 }
+LABELS = {"dcs": 4000, "dmw": 2000}  # those of --laptop
 GIGABYTES = 1.6  # of the largest dataset, with its masks
 MASKS = ["--mask-source", "sam"]
 PRESET_NOTES = {"laptop", "synthetic backgrounds"}
 DIGITS = {"nmse": 3, "action_nmse": 3, "score": 2}
+TITLES = {"nmse": "NMSE", "action_nmse": "actions' NMSE", "score": "score"}
 LEGEND = """NMSE is the linear probe's at k = 1. The actions' NMSE is that of the decoder or supervised IDM whose
 actions the policy clones. The score is relative to the paper's expert. Each ± spans a 95% interval over seeds."""
 
@@ -56,7 +58,9 @@ def with_earlier_presets(runs: pd.DataFrame) -> pd.DataFrame:
             return False
         today = fixed_settings(importlib.import_module(modules[run.script]).defaults(run.env, False, True))
         stored = defaults_of(json.loads(json.dumps(today, default=str)), [])
-        return any(stored.get(flag, value) != value for flag, value in run.defaults.items())
+        # A file of pretrained weights is given on the command line, though the run's name leaves it out.
+        given = {flag: value for flag, value in run.defaults.items() if not flag.endswith("-checkpoint")}
+        return any(stored.get(flag, value) != value for flag, value in given.items())
 
     return runs.assign(notes=[run.notes + ["earlier preset"] * is_earlier(run) for run in runs.itertuples()])
 
@@ -109,7 +113,7 @@ def table(runs: pd.DataFrame) -> str:
         for method in in_order(runs.method)
         for labels, seeds in runs[(runs.env == env) & (runs.method == method)].groupby("labels")
     ]
-    cells = pd.DataFrame(rows, columns=["task", "method", "labels", "seeds", "NMSE", "actions' NMSE", "score"])
+    cells = pd.DataFrame(rows, columns=["task", "method", "labels", "seeds", *TITLES.values()])
     cells.loc[cells.task.duplicated(), "task"] = ""
     return escape_table(cells, escape_markdown).to_markdown(index=False, disable_numparse=True)
 

@@ -45,11 +45,16 @@ def identity(run: dict[str, Any]) -> str:
     return str([run["script"], run["env"], run["render"], setup(run["notes"]), run["settings"], run["seed"]])
 
 
+def budgets(run: dict[str, Any]) -> set[int]:
+    return {policy["labels"] for policy in run.get("policies", [])}
+
+
 def write(
     runs: pd.DataFrame, data_dir: Path, path: Path = RECORD, allow_other_frames: bool = False, more: Sequence[str] = ()
 ) -> None:
-    """Adds rows of `read_runs` to the record, so that the plan can run in parts. A repeated run replaces its row.
+    """Adds rows of `read_runs` to the record, so that the plan can run in parts.
 
+    A repeated run replaces its row, unless it has only some of that row's policies.
     more: columns to keep beside COLUMNS.
     """
     record = read_json(path) if path.exists() else {"frames": {}, "runs": []}
@@ -67,7 +72,10 @@ def write(
     rows = json.loads(runs.reindex(columns=[*COLUMNS, *more]).to_json(orient="records"))
     known = [{name: value for name, value in row.items() if value is not None} for row in rows]
     added = [row | origin(folder) for row, folder in zip(known, runs.folder)]
-    merged = {identity(run): run for run in record["runs"] + added}
+    merged: dict[str, dict[str, Any]] = {}
+    for run in record["runs"] + added:
+        if not budgets(run) < budgets(merged.get(identity(run), {})):
+            merged[identity(run)] = run
     write_json(path, record | {"runs": [merged[name] for name in sorted(merged)]})
 
 

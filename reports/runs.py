@@ -197,7 +197,7 @@ def with_distinct_notes(runs: pd.DataFrame) -> pd.DataFrame:
     runs["code"] = runs.code.mask(runs.code.isin(runs.code[runs.is_released]), "")  # releases keep a method as it is
     note_versions(runs, "code", "code", by=["script", "quick", "variant"])
     note_versions(runs, "masks", "masks", by=["env", "quick", "render", "data", "mask_source", "distilled"])
-    note_versions(runs, "data", "data set", by=["env", "quick"])
+    note_versions(runs, "data", "data set", by=["env", "quick", "render"])  # clean frames alone list no clips
     return runs
 
 

@@ -1,9 +1,10 @@
-"""Every command of `reproduce.py all --laptop`, at a tiny size and in this process, and then its table of claims."""
+"""Every command of `reproduce.py all --laptop` and `claims`, at a tiny size and in this process, and their verdicts."""
 
 import importlib
 import re
 import shlex
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 import shortcuts
@@ -12,7 +13,7 @@ from checkout import ROOT
 
 import reproduce
 from common.cli import env_and_presets
-from reports import claims, overnight
+from reports import claims, default_claims, defaults, overnight
 from reports.runs import read_runs
 
 DATA = "--num-videos 2 --episode-length 16 --train-transitions 48 --test-transitions 32 --image-size 64 --workers 1"
@@ -34,6 +35,25 @@ def run_tiny(name, words, raft):
         module.main(tyro.cli(module.Args, default=tiny, args=words))
 
 
+def run_all(commands, raft):
+    """Returns the number of training runs."""
+    planned = 0
+    for command in re.split(r"\n| && ", commands.strip()):
+        script, *words = shlex.split(command.replace(" -m ", " "))[1:]
+        name = script.removesuffix(".py")
+        if name.startswith("make_"):
+            shortcuts.python(["python", "-m", name, *words])
+        else:
+            run_tiny(name, words, raft)
+            planned += 1
+    return planned
+
+
+def check_figures(table):
+    figures = "; ".join(table.ours).split("; ")
+    assert not [figure for figure in figures if not re.search(r": -?[\d.]+( \(.* over \w+\))?$", figure)]
+
+
 @pytest.mark.slow
 def test_the_whole_plan_gives_every_claim_a_figure_on_all_its_tasks(tmp_path, monkeypatch, capsys, folder):
     monkeypatch.chdir(tmp_path)
@@ -48,18 +68,21 @@ def test_the_whole_plan_gives_every_claim_a_figure_on_all_its_tasks(tmp_path, mo
         command = re.sub(r" --(latent-dim|batch-size) \d+", "", command)  # defaults, which TINY replaces
         monkeypatch.setitem(overnight.TUNED, name, command.replace("--lam-updates 800", "--lam-updates 3"))
     reproduce.main(reproduce.Args("all", laptop=True, dry_run=True, backgrounds="synthetic"), [])
-    planned = 0
-    for command in re.split(r"\n| && ", capsys.readouterr().out.strip()):
-        script, *words = shlex.split(command.replace(" -m ", " "))[1:]
-        name = script.removesuffix(".py")
-        if name.startswith("make_"):
-            shortcuts.python(["python", "-m", name, *words])
-        else:
-            run_tiny(name, words, folder / "raft.pth")
-            planned += 1
-
+    planned = run_all(capsys.readouterr().out, folder / "raft.pth")
     runs = read_runs(overnight.RUNS_DIR)
     assert len(runs) == planned
-    figures = "; ".join(claims.table(runs).ours).split("; ")
-    lacking = [figure for figure in figures if not re.search(r": -?[\d.]+( \(.* over \w+\))?$", figure)]
-    assert not lacking
+    check_figures(claims.table(runs))
+
+
+@pytest.mark.slow
+def test_the_claims_on_the_presets_find_their_runs_on_both_datasets(tmp_path, monkeypatch, capsys, folder):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setitem(default_claims.FEWER_LABELS, "dmw", 10)
+    monkeypatch.setitem(defaults.LABELS, "dmw", 30)
+    reproduce.main(reproduce.Args("claims", ["push"], seeds=1, laptop=True, dry_run=True), [])
+    commands = capsys.readouterr().out.replace("synthetic", f"synthetic {DATA} --action-noise 0.3")
+    commands = commands.replace("--distill", f"--student {ROOT / 'pretrained/cheetah-segmenter.pt'}")
+    planned = run_all(commands, folder / "raft.pth")
+    runs = default_claims.planned(read_runs(Path("runs")))
+    assert len(runs) == planned
+    check_figures(claims.table(runs, claims=default_claims.claims_on(["push"])))

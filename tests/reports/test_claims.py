@@ -3,19 +3,24 @@
 import functools
 import importlib
 import json
+import re
 import shlex
+from collections import Counter
+from pathlib import Path
 
 import numpy as np
 import pandas as pd
 import pytest
 import tyro
+from checkout import ROOT
 
 import make_figures
 import reproduce
-from common.cli import write_json
+from benchmarks import main_table
+from common.cli import UserError, read_json, write_json
 from common.run import difference
 from common.tasks import TASKS
-from reports import claims, overnight
+from reports import claims, default_claims, defaults, overnight
 from reports.recorded import read as read_record
 from reports.runs import has_former_preset, read_runs
 
@@ -33,12 +38,13 @@ def parse(script, suite, *flags):
     return json.loads(json.dumps(vars(args), default=str)), difference(args, default)
 
 
-def write_result(folder, command):
+def write_result(folder, command, data=()):
     """Writes what a command's run would, with the effects that the paper has on the Control Suite."""
     script, _, env, _, seed, *flags = [word for word in shlex.split(command)[1:] if word != "-m"]
     args, variant = parse(script.removesuffix(".py"), TASKS[env].suite, *flags)
     script = script.removesuffix(".py").removeprefix("baselines.")
     result = {"script": script, "difference": variant, "args": args | {"env": env, "seed": int(seed)}}
+    result["stages"] = {"lam": {"commit": "abc", "machine": "cpu"}}
     if script in NMSE:
         factors = [factor for name, factor in ABLATED.items() if name in variant and "input-mask" not in variant]
         result["trained"] = {"nmse": NMSE[script] * np.prod(factors) * SEED_FACTORS[int(seed)]}
@@ -49,7 +55,8 @@ def write_result(folder, command):
     run = folder / script / env / variant / f"seed{seed}"
     assert not run.exists(), "two commands would write into one folder"
     write_json(run / "result.json", result)
-    write_json(run / "args.json", {"data.sam-distilled masks": {"distilled": True}} if "sam" in variant else {})
+    masks = {"data.sam-distilled masks": {"distilled": True}} if "sam" in variant else {}
+    write_json(run / "args.json", dict(data) | masks)
     (run / "metrics.jsonl").touch()
 
 
@@ -202,3 +209,62 @@ def test_a_short_row_shows_the_comparison_that_decides_the_claim(runs, monkeypat
     assert shown() == ("MaskLAM@SAM / LAOF", "0.50", "reproduced")
     runs = runs[(runs.script != "lapo_slots") | (runs.env != "walker-run")]
     assert shown() == ("MaskLAM@SAM / LAPO-Slots", "0.17", "undecided")
+
+
+@pytest.mark.parametrize(("spread", "verdict"), [(0.01, "reproduced"), (0.3, "undecided")])
+def test_scores_of_several_seeds_get_an_interval_over_seeds(runs, spread, verdict, monkeypatch):
+    def spread_out(run):
+        step = (run.seed - 2) * spread
+        return [policy | {"success_rate": policy.get("success_rate", 0) + step} for policy in run.policies]
+
+    runs["policies"] = [spread_out(run) for run in runs.itertuples()]
+    margin = 2.776 * spread * np.sqrt(2 / 3)
+    push = row(runs, "better policies", monkeypatch, suite=1)
+    assert push.verdict == verdict and push.ours.endswith(f"({0.4 - margin:.2f} to {0.4 + margin:.2f} over seeds)")
+    assert row(runs[runs.seed == 1], "better policies", monkeypatch, suite=1).ours.endswith("over episodes)")
+
+
+def printed(capsys, experiment="claims", **flags):
+    reproduce.main(reproduce.Args(experiment, laptop=True, **flags), [])
+    return capsys.readouterr().out.splitlines()
+
+
+def test_the_claims_share_the_main_tables_data_and_commands(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    data, *commands = printed(capsys, env=["push"], dry_run=True)
+    usual_data, *plain = printed(capsys, "defaults", env=["push"], dry_run=True)
+    dataset, clean, masks = data.split(" && ")
+    assert usual_data == f"{dataset} && {masks}" and clean == f"{dataset} --renders clean --data-dir data/claims"
+    assert all(("--no-distractors" in each) == each.endswith("--data-dir data/claims") for each in commands)
+    whole = {re.sub(r" --(stages|num-labels)( \w+)+", "", command) for command in commands}
+    assert len(whole) == len(commands) and whole >= {command for command in plain if "baselines" not in command}
+    with pytest.raises(UserError, match="--env reach: the claims are tested on cheetah-run and push"):
+        printed(capsys, env=["reach"], dry_run=True)
+
+
+def test_clean_runs_wait_for_their_own_dataset(tmp_path):
+    args = reproduce.Args("claims", ["push"], laptop=True, data_dir=tmp_path)
+    _, groups = reproduce.plan(args, reproduce.run_commands(args, ["--laptop"]))
+    (clean,) = (group for group in groups if "--no-distractors" in str(group.commands))
+    assert clean.needs == "data_push_clean" and len(clean.commands) == 2 * 3
+
+
+def test_the_claims_plan_decides_every_claim_and_all_of_it_is_recorded(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("reports.recorded.fingerprint", lambda data_dir, env: "frames")
+    commands = printed(capsys, dry_run=True)[2:]
+    for command in [*commands, f"{commands[0]} --lam-updates 5", f"{commands[0]} --mask-dilation 1"]:
+        write_result(Path("runs"), command.replace(f"{ROOT}/", ""), {"data.backgrounds": "synthetic"})
+    rows = [line for line in printed(capsys, table=True) if line.startswith("| ")]
+    verdicts = Counter(line.split("|")[-2].strip() for line in rows[1:])
+    assert verdicts == {"reproduced": 20, REFUTED: 1} and all("over seeds" in line for line in rows[1:])
+    assert "25% occluded" in Path("runs/claims.md").read_text()
+
+    main_table.main(main_table.Args(record=Path("record.json")))
+    assert len(read_json(Path("record.json"))["runs"]) == len(commands)
+    assert capsys.readouterr().out.splitlines()[-len(rows) + 1 :] == rows[1:]
+
+
+@pytest.mark.parametrize("env", default_claims.ENVS)
+def test_the_policy_claim_has_the_presets_labels(env):
+    assert parse("masklam", TASKS[env].suite)[0]["num_labels"] == [defaults.LABELS[TASKS[env].suite]]

@@ -100,6 +100,16 @@ def test_a_record_grows_in_parts_and_takes_the_latest_repetition(tmp_path, data_
     assert recorded.read(path)[["script", "nmse"]].values.tolist() == [["lapo", 0.5], ["masklam", 0.1]]
 
 
+def test_a_repetition_that_stopped_earlier_leaves_the_recorded_policies(tmp_path, data_dir):
+    path = tmp_path / "record.json"
+    for part, (budgets, kept) in enumerate([([750, 2000], 0), ([2000], 0), ([], 0), ([750, 2000], 3)]):
+        write_run(tmp_path / f"runs{part}", "lapo", part)
+        (result,) = tmp_path.glob(f"runs{part}/**/result.json")
+        write_json(result, read_json(result) | {f"policy-{labels}": {"success_rate": 1} for labels in budgets})
+        recorded.write(read_runs(tmp_path / f"runs{part}"), data_dir, path)
+        assert recorded.read(path).nmse.tolist() == [kept]
+
+
 def test_a_record_keeps_its_runs_and_tells_other_frames(tmp_path, data_dir):
     path = tmp_path / "record.json"
     write_run(tmp_path / "runs", "lapo", 0.5)
