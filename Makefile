@@ -9,19 +9,21 @@ SEED ?= 1
 DEVICE = $(patsubst --device=%,%,$(lastword auto $(filter --device=%,$(subst --device ,--device=,$(strip $(FLAGS))))))
 # Up to 0.24.1 the quick start had a fixed camera. If its data or runs are here, today's get folders of their own.
 SUFFIX := $(shell grep -qs 'camera_scale": 0.0,' data/quickstart/*/meta.json runs/*/cheetah-run/start-*/*/args.json && echo -camera)
-# The optimizer of stage 1 with which quickstart and cheetah were recorded, the same for both methods.
+# The optimizer of stage 1 with which cheetah was recorded.
 UNTUNED := --lam-lr 0.003 --lam-weight-decay None
 # The quick start is --laptop with fewer videos, labels, updates and rollouts.
 START := --env cheetah-run --data-dir data/quickstart$(SUFFIX)
-SHORTER := --laptop $(UNTUNED) --num-labels 500 --lam-updates 1000 --decoder-updates 1000
+SHORTER := --laptop --num-labels 500 --lam-updates 1000 --decoder-updates 1000
 SHORTER += --policy-updates 1500 --eval-episodes 32 --eval-steps 200 --eval-envs 2
 # Its masks. sam: of the shipped segmenter, which was distilled from SAM 2.1; gt: the simulator's.
 MASKS ?= sam
 VARIANT := start-$(MASKS)$(SUFFIX)
-# Runs that began up to 0.29.1 keep their flags.
+# Runs that began up to 0.29.1, or with 0.34.0, keep their flags.
 FORMER := --latent-dim 128 --probe-size 640 --batch-size 64 --lam-updates 500 --decoder-updates 500 --weight-decay 1
-BEGUN := $(shell grep -qs 'lam_updates": 500,' runs/*/cheetah-run/$(VARIANT)/seed$(SEED)/args.json && echo $(FORMER))
-RUN = $(START) $(SHORTER) $(BEGUN) --mask-source $(MASKS) --variant $(VARIANT) --seed $(SEED) --device $(DEVICE) $(FLAGS)
+FOLDERS := runs/*/cheetah-run/$(VARIANT)/seed$(SEED)
+BEGUN := $(shell grep -qs 'lam_updates": 500,' $(FOLDERS)/args.json && echo $(FORMER))
+OPTIMIZER := $(if $(BEGUN)$(shell grep -ls lam-weight-decay=None $(FOLDERS)/result.json),$(UNTUNED))
+RUN = $(START) $(SHORTER) $(OPTIMIZER) $(BEGUN) --mask-source $(MASKS) --variant $(VARIANT) --seed $(SEED) --device $(DEVICE) $(FLAGS)
 LAPO_RUN := runs/lapo/cheetah-run/$(VARIANT)/seed$(SEED)
 MASKLAM_RUN := runs/masklam/cheetah-run/$(VARIANT)/seed$(SEED)
 LAPO_LOG := runs/logs/quickstart-lapo.log

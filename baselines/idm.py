@@ -21,6 +21,7 @@ import tyro
 from baselines import arguments, skeleton
 from baselines.supervised import Policy, fit, labelled_batches, open_labelled
 from common import evaluation, pictures
+from common.arguments import given_fields
 from common.cli import UserError
 from common.data import Batch, Dataset, normalise, shuffled
 from common.device import get_device
@@ -53,6 +54,12 @@ class Args(arguments.Args):
     """the IDM sees larger frames averaged down to so many pixels, a multiple of 8"""
 
 
+LAPTOP_TUNED = {  # by suite, the best points of the methods' grid
+    "dcs": {"idm_lr": 0.003, "idm_weight_decay": 1.0},
+    "dmw": {"idm_lr": 0.001, "idm_weight_decay": 3.0},
+}
+
+
 def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     """The IDM gets the schedule of MaskLAM's stage 1."""
     dmw = is_meta_world(env)
@@ -64,7 +71,9 @@ def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     if laptop:
         changes |= {"idm_scale": 2, "idm_updates": 6000, "idm_lr": 2e-3, "probe_size": 640, "input_mask": True}
     if laptop and env in TASKS:  # for each label budget, the pixels of MaskLAM's stage 1, and more samples
-        changes |= {"idm_updates": 1000 if dmw else 1800, "idm_size": 64}
+        changes |= {"idm_updates": 1000 if dmw else 1800, "idm_size": 64} | LAPTOP_TUNED[TASKS[env].suite]
+        if __name__ == "__main__" and "weight_decay" in given_fields(sys.argv[1:]):  # it also applies to the IDM
+            del changes["idm_weight_decay"]
     return Args(**changes)
 
 

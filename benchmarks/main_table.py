@@ -17,6 +17,7 @@ from common import pictures
 from common.cli import UserError, start_script
 from common.intervals import mean_interval
 from reports import claims, default_claims, defaults, recorded
+from reports.averages import paper_numbers
 from reports.overnight import suite_of
 from reports.paper import SEEDS
 from reports.runs import read_runs
@@ -57,6 +58,14 @@ def seeds_of(cells: pd.DataFrame, row: str, env: str, metric: str) -> pd.Series:
     return cells[metric][(cells.method == row) & (cells.env == env)].dropna()
 
 
+def paper_text(cells: pd.DataFrame, env: str, metric: str) -> str:
+    """The paper's value of MaskLAM with SAM's masks. It reports no error of the decoded actions."""
+    if metric not in AXES:
+        return ""
+    paper = paper_numbers(metric, cells[cells.env == env])
+    return defaults.cell(paper["mean"][paper.method == "MaskLAM@SAM, paper"], defaults.DIGITS[metric])
+
+
 def table(cells: pd.DataFrame, metrics: Sequence[str] = ("nmse", "score")) -> str:
     """A row for each method, and a column for each task and metric. A ± over fewer than three seeds says so."""
 
@@ -68,6 +77,7 @@ def table(cells: pd.DataFrame, metrics: Sequence[str] = ("nmse", "score")) -> st
     columns = [(env, metric) for env in tasks_of(cells) for metric in metrics]
     titles = [f"{env}: " * (metric == metrics[0]) + defaults.TITLES[metric] for env, metric in columns]
     rows = [[NAMES.get(row, row), *(text(row, *column) for column in columns)] for row in defaults.ROWS]
+    rows.append(["the paper's MaskLAM", *(paper_text(cells, *column) for column in columns)])
     lines = [f"| {' | '.join(row)} |".replace("  ", " ") for row in (["method", *titles], *rows) if any(row[1:])]
     return "\n".join([lines[0], "|---" * (1 + len(columns)) + "|", *lines[1:]])
 

@@ -20,10 +20,11 @@ FORMER_LAM = {
     "dmw": "--latent-dim 512 --probe-size 1000 --lam-updates 2000 --decoder-updates 8000",
 }
 FORMER_POLICY = {"dcs": "--num-labels 20000 --policy-updates 9000 --eval-envs 10"}
-# What --laptop had on both suites up to 0.33.0, before it took each method's tuned settings.
+# What --laptop had on both suites before it took each method's tuned settings.
 UNTUNED = {
     "lapo.py": "--lam-lr 0.003 --lam-weight-decay None --warp --max-offset 4",
     "masklam.py": "--lam-lr 0.003 --lam-weight-decay None",
+    "-m baselines.idm": "--idm-lr 0.002 --idm-weight-decay None",
 }
 
 

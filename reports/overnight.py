@@ -40,7 +40,8 @@ TUNED = {
     ("tuned IDM", "dcs"): "baselines.idm --idm-lr 0.003 --idm-weight-decay 1.0",
     ("tuned IDM", "dmw"): "baselines.idm --idm-lr 0.01 --idm-weight-decay 1.0",
 }
-TUNED_BUDGETS = {"tuned MaskLAM": (1, 2), "tuned LAPO": (2,), "tuned IDM": (0,)}  # places in BUDGETS
+# Places in BUDGETS. The IDM's preset is tuned, so its entries above only name stored runs.
+TUNED_BUDGETS = {"tuned MaskLAM": (1, 2), "tuned LAPO": (2,)}
 
 # Estimates for one core of a 2 GHz Xeon.
 DATA_MINUTES = {"dcs": 10, "dmw": 7}

@@ -86,6 +86,12 @@ def test_only_a_quick_start_that_began_with_other_flags_gets_them(updates):
     assert printed.count("--weight-decay 1") == 2 * printed.count("--no-idm-mask") == (2 if updates == 500 else 0)
 
 
+@pytest.mark.parametrize(("difference", "count"), [("laptop", 0), ("laptop_lam-weight-decay=None_lam-updates=1000", 2)])
+def test_the_quick_start_has_the_tuned_presets_unless_it_began_without(difference, count):
+    write_json(Path("runs/lapo/cheetah-run/start-sam/seed1/result.json"), {"difference": difference})
+    assert make("--dry-run", "quickstart")[0].count("--lam-lr 0.003 --lam-weight-decay None") == count
+
+
 @pytest.mark.parametrize(("stored", "count"), [({"seed": 1}, 0), ({"lam_weight_decay": None}, 1)])
 def test_a_cheetah_that_began_before_the_tuned_preset_keeps_its_command(stored, count):
     write_json(Path("runs/fixed-camera/masklam/cheetah-run/laptop/seed1/args.json"), stored)

@@ -10,12 +10,11 @@ import fake_gpu
 import psutil
 import pytest
 import tyro
-from checkout import ROOT
 
 import make_dataset
 import reproduce
 from benchmarks.records import untuned
-from common.cli import UserError, read_json
+from common.cli import UserError
 from reports import claims, overnight, protocol
 from reports.runs import read_runs
 from reproduce import Args
@@ -76,17 +75,6 @@ def test_the_tuned_policies_have_the_benchmarks_stage_1(row, env):
     different = {name for name, value in vars(tuned).items() if value != getattr(benchmark, name)}
     assert different == {"mask_source", "probe_size", "stages", "variant", "weight_decay", "lam_weight_decay"}
     assert tuned.weight_decay == benchmark.lam_weight_decay
-
-
-@pytest.mark.parametrize("env", protocol.GRID_DATA)
-def test_the_tuned_idm_is_the_best_of_the_same_grid(env):
-    errors = {}
-    for run in read_json(ROOT / "benchmarks/results/idm_grid_cpu.json")["runs"]:
-        if (args := parsed(run["command"], env)).env == env:
-            errors[args.idm_lr, args.weight_decay] = run[f"idm-{args.num_labels[0]}"]["nmse"]
-    tuned = parsed(overnight.TUNED["tuned IDM", overnight.suite_of(env)], env)
-    assert errors.keys() == set(protocol.GRID)
-    assert (tuned.idm_lr, tuned.idm_weight_decay) == min(errors, key=errors.get)
 
 
 def test_it_runs_on_all_cores_unless_asked_for_something_else(monkeypatch):

@@ -17,6 +17,7 @@ import reproduce
 from baselines import bc, idm, skeleton, supervised
 from common.cli import UserError, write_json
 from common.data import Dataset
+from common.tasks import TASKS
 from laptop_recipe import blocks
 
 
@@ -36,7 +37,7 @@ def test_defaults_are_the_methods(env, quick, laptop):
     expected = {name.replace("lam_", "idm_"): value for name, value in vars(method).items()}
     expected |= {"swap_backgrounds": False, "idm_weight_decay": None}
     if laptop:  # the policy is the same; the IDM keeps stacked frames, and has no fewer samples
-        own = {"idm_scale": 2, "idm_lr": 2e-3, "latent_dim": 128, "batch_size": 64}
+        own = {"idm_scale": 2, "latent_dim": 128, "batch_size": 64} | idm.LAPTOP_TUNED[TASKS[env].suite]
         own["idm_updates"] = idm.defaults(env, quick, laptop).idm_updates
         assert own["idm_updates"] * own["batch_size"] >= method.lam_updates * method.batch_size
         expected |= own | {"probe_size": 640, "input_mask": True}

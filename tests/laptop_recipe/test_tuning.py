@@ -11,7 +11,7 @@ import tyro
 from checkout import ROOT
 
 import lapo
-from baselines import bc
+from baselines import bc, idm
 from benchmarks.records import untuned
 from common.cli import read_json
 from laptop_recipe import flags
@@ -50,6 +50,24 @@ def test_the_preset_is_the_best_point_of_a_grid_that_went_beyond_its_edge(row, t
     args = importlib.import_module(protocol.ROWS[row].removesuffix(".py")).defaults(env, False, True)
     assert (args.lam_lr, args.lam_weight_decay) == min(errors, key=errors.get)
     assert args.weight_decay == bc.defaults(env, False, True).weight_decay  # all policies train alike
+
+
+@pytest.mark.parametrize(("tuned_on", "env"), SUITES.items())
+def test_the_supervised_idm_has_the_best_point_of_the_same_grid(tuned_on, env, monkeypatch):
+    errors = {}
+    for run in read_json(ROOT / "benchmarks/results/idm_grid_cpu.json")["runs"]:
+        args = command_args(run["command"].replace("-m baselines.idm", "baselines/idm.py"), monkeypatch)
+        if args.env == tuned_on:
+            errors[args.idm_lr, args.idm_weight_decay] = run[f"idm-{args.num_labels[0]}"]["nmse"]
+    assert len(errors) == 5 and errors.keys() == set(protocol.points(errors))
+    preset = idm.defaults(env, False, True)
+    assert (preset.idm_lr, preset.idm_weight_decay) == min(errors, key=errors.get)
+
+
+def test_a_given_weight_decay_reaches_the_supervised_idm(monkeypatch):
+    command = "baselines/idm.py --env push --laptop --weight-decay 0.7"
+    assert command_args(command, monkeypatch).idm_weight_decay is None
+    assert command_args(f"{command} --idm-weight-decay 2", monkeypatch).idm_weight_decay == 2
 
 
 @pytest.mark.parametrize("env", ["cheetah-run", "push"])

@@ -98,7 +98,7 @@ def test_the_record_takes_only_plain_commands_and_stands_beside_a_users_row(caps
     results = {"trained": {"nmse": 0.3}, "decoder-2000": {"nmse": 0.1}, "policy-2000": {"success_rate": 0.5}}
     write_run("mine", 1, results)
     write_run("masklam", 1, results, more="_lam-lr=1")
-    write_run("lapo", 1, {"trained": {"nmse": 0.5}})
+    write_run("lapo", 1, {"trained": {"nmse": 0.5}}, "hopper-hop")
     with pytest.raises(UserError, match="no finished run"):
         main_table.main(main_table.Args(record=defaults.RECORD))
     write_run("masklam", 2, results)
@@ -116,7 +116,9 @@ def test_the_recorded_runs_have_todays_defaults():
         )
         today = json.loads(json.dumps(vars(module.defaults(run["env"], False, True)), default=str))
         finite = {
-            flag: value for flag, value in run["defaults"].items() if today[flag.replace("-", "_")] != float("inf")
+            flag: value
+            for flag, value in run["defaults"].items()
+            if today[flag.replace("-", "_")] != float("inf") and flag != "raft-checkpoint"
         }
         assert "policy-updates" in finite and finite == {flag: today[flag.replace("-", "_")] for flag in finite}
         data = make_dataset.settings_of(make_dataset.defaults(run["env"], False, True))
@@ -124,13 +126,48 @@ def test_the_recorded_runs_have_todays_defaults():
         assert stored["train_transitions"] and all(data[name] == stored[name] for name in data.keys() & stored.keys())
 
 
-def test_the_manual_has_the_recorded_table():
-    expected = cells(defaults.table(defaults.policies(recorded.read(defaults.RECORD), defaults.ENVS)).splitlines())
-    section = (ROOT / "docs/results.md").read_text().partition("## The main table")[2]
-    assert cells(section.splitlines())[: len(expected)] == expected
-    for run in read_json(defaults.RECORD)["runs"]:
-        if run["script"] in ("masklam", "lapo") and (run["env"], run["seed"]) == ("cheetah-run", 1):
-            assert f" {run['return']:.0f}" in (ROOT / "README.md").read_text()
+@pytest.mark.parametrize(
+    ("page", "metrics"),
+    [("README.md", ["nmse", "score"]), ("docs/results.md", ["nmse", "score"]), ("docs/results.md", ["action_nmse"])],
+)
+def test_the_manual_has_the_recorded_table(page, metrics):
+    expected = main_table.table(main_table.cells_of(recorded.read(defaults.RECORD)), metrics)
+    assert f"\n\n{expected}\n\n" in (ROOT / page).read_text()
+
+
+def test_the_main_table_has_the_presets_labels_and_says_when_an_interval_lacks_a_seed():
+    for seed in (1, 2, 3):
+        policies = {"policy-750": {"success_rate": 0.0}, "policy-2000": {"success_rate": seed / 5}}
+        write_run("masklam", seed, {"trained": {"nmse": seed / 10}} | policies)
+    for seed in (1, 2):
+        write_run("bc", seed, {"policy-2000": {"success_rate": seed / 100}})
+    write_run("lapo", 1, {"trained": {"nmse": 0.5}, "policy-4000": {"return": 0}}, "cheetah-run")
+    runs = main_table.cells_of(read_runs(Path("runs")))
+    assert cells(main_table.table(runs).splitlines()) == [
+        ["method", "cheetah-run: NMSE", "score", "push: NMSE", "score"],
+        ["LAPO", "0.500", "0.00", "", ""],
+        ["MaskLAM", "", "", "0.200 ± 0.248", "0.40 ± 0.50"],
+        ["behavior cloning", "", "", "", "0.01 ± 0.06 (2 seeds)"],
+        ["the paper's MaskLAM", "0.115", "0.74", "0.137", "0.91"],
+    ]
+
+
+def test_a_bar_of_the_figure_is_the_mean_over_seeds(monkeypatch):
+    for seed in (1, 2, 3):
+        write_run("masklam", seed, {"trained": {"nmse": seed / 10}, "policy-2000": {"success_rate": seed / 5}})
+    write_run("bc", 1, {"policy-2000": {"success_rate": 0.1}})
+    figures = []
+    monkeypatch.setattr(main_table.pictures, "save", lambda figure, _: figures.append(figure))
+    main_table.draw(main_table.cells_of(read_runs(Path("runs"))), Path("figure.png"))
+    scores, errors = ([bar.get_width() for bar in axis.patches] for axis in figures[0].axes)
+    assert scores == pytest.approx([0.4, 0.1]) and errors == pytest.approx([0.2])
+
+
+def test_a_file_of_pretrained_weights_is_no_earlier_preset(capsys):
+    write_run("laof", 1, {"trained": {"nmse": 0.3}, "policy-2000": {"success_rate": 0.5}})
+    (path,) = Path("runs").glob("**/args.json")
+    write_json(path, read_json(path) | {"raft_checkpoint": "raft.pth"})
+    assert cells(printed(capsys, table=True))[1][1] == "LAOF"
 
 
 def test_a_run_with_an_earlier_preset_is_named_and_never_averaged_with_todays(capsys):

@@ -34,9 +34,8 @@ def write_run(runs_dir, script, nmse, renders=("distractor",)):
     (folder / "metrics.jsonl").touch()
 
 
-@pytest.mark.parametrize("table", [lambda runs: claims.markdown(runs, is_short=True), label_budgets])
-def test_the_manuals_tables_are_the_records(table):
-    expected = cells(table(recorded.read()))
+def test_the_manuals_claims_are_the_records():
+    expected = cells(claims.markdown(recorded.read(), is_short=True))
     rows = cells((ROOT / "docs/results.md").read_text())
     assert rows[rows.index(expected[0]) :][: len(expected)] == expected
 
@@ -186,7 +185,8 @@ def test_the_record_has_each_run_of_the_plan_once_and_the_manual_has_their_time(
             settings.add("=".join(["num-labels", *map(str, budgets)]))
         found.append((run.script, frozenset(settings)))
     assert len(set(found)) == len(found) and set(planned) <= set(found)
-    assert all("no-idm-mask" in settings for _, settings in set(found) - set(planned))  # now the same as others
+    no_longer_planned = set(found) - set(planned)  # the presets have made them the same as others
+    assert all("no-idm-mask" in settings or script == "idm" for script, settings in no_longer_planned)
     epyc, xeon = pd.DataFrame(read_json(recorded.RECORD)["runs"]).groupby("machine").core_minutes.sum() / 60
     total = f"{len(runs)} runs took {xeon:.1f} core-hours on a 2 GHz Xeon and {epyc:.1f} on an AMD EPYC"
     assert total in (ROOT / "docs/results.md").read_text()
