@@ -18,11 +18,11 @@ SHORTER += --policy-updates 1500 --eval-episodes 32 --eval-steps 200 --eval-envs
 # Its masks. sam: of the shipped segmenter, which was distilled from SAM 2.1; gt: the simulator's.
 MASKS ?= sam
 VARIANT := start-$(MASKS)$(SUFFIX)
-# Runs that began up to 0.29.1, or with 0.34.0, keep their flags.
-FORMER := --latent-dim 128 --probe-size 640 --batch-size 64 --lam-updates 500 --decoder-updates 500 --weight-decay 1
+# Runs that began up to 0.29.1 keep their flags, and those that began with 0.34.0 their optimizer.
+FORMER := $(UNTUNED) --latent-dim 128 --probe-size 640 --batch-size 64 --lam-updates 500 --decoder-updates 500 --weight-decay 1
 FOLDERS := runs/*/cheetah-run/$(VARIANT)/seed$(SEED)
 BEGUN := $(shell grep -qs 'lam_updates": 500,' $(FOLDERS)/args.json && echo $(FORMER))
-OPTIMIZER := $(if $(BEGUN)$(shell grep -ls lam-weight-decay=None $(FOLDERS)/result.json),$(UNTUNED))
+OPTIMIZER := $(addprefix --,$(sort $(shell grep -hosE 'lam-lr=0\.003|lam-weight-decay=None' $(FOLDERS)/result.json)))
 RUN = $(START) $(SHORTER) $(OPTIMIZER) $(BEGUN) --mask-source $(MASKS) --variant $(VARIANT) --seed $(SEED) --device $(DEVICE) $(FLAGS)
 LAPO_RUN := runs/lapo/cheetah-run/$(VARIANT)/seed$(SEED)
 MASKLAM_RUN := runs/masklam/cheetah-run/$(VARIANT)/seed$(SEED)

@@ -337,8 +337,15 @@ def warn_of_other_data(args: Args, env: str, steps: list[str], further: list[str
 
 def gigabytes_of(args: Args, env: str) -> float:
     if args.experiment in ON_PRESETS:
-        return defaults.GIGABYTES * (2 if args.experiment == "claims" else 1)
+        return defaults.GIGABYTES
     return overnight.gigabytes(env) if args.laptop else dataset_gigabytes(env, args.quick)
+
+
+def missing_datasets(by_task: dict[str, dict[str, str]], data: dict[str, Step]) -> list[str]:
+    """The folder in --data-dir of each dataset that the steps make."""
+    folders = {f"data_{env}": env for env in by_task}
+    folders |= {f"data_{env}_clean": f"{default_claims.CLEAN_DATA}/{env}" for env in by_task}
+    return [folder for step, folder in folders.items() if step in data]
 
 
 def check_disk(args: Args, envs: list[str]) -> None:
@@ -362,7 +369,7 @@ def print_cost(args: Args, by_task: dict[str, dict[str, str]]) -> None:
     minutes = sum(overnight.core_minutes(each) for step in (*data.values(), *groups) for each in step.commands.values())
     runs = sum(map(len, by_task.values()))
     cores = min(args.jobs or cpu_count(), runs) or 1
-    gigabytes = sum(gigabytes_of(args, env) for env in by_task if f"data_{env}" in data)
+    gigabytes = sum(gigabytes_of(args, env) for env in missing_datasets(by_task, data))
     time = f"about {duration(60 * minutes / cores)} on {cores} core{'s' * (cores > 1)}, less if some have finished"
     print(f"Runs: {runs}. Time: {time}. Datasets to make: {gigabytes:.1f} GB.", file=sys.stderr, flush=True)
 
@@ -452,7 +459,7 @@ def main(args: Args, further: list[str]) -> None:
     if args.slurm is None:
         check_gpus(device, args.jobs)
     if not by_field(further).keys() & {"train_transitions", "test_transitions", "image_size", "renders"}:
-        check_disk(args, [env for env in by_task if f"data_{env}" in data])  # it knows only the usual sizes
+        check_disk(args, missing_datasets(by_task, data))  # it knows only the usual sizes
     logs = args.runs_dir / "logs"
     logs.mkdir(parents=True, exist_ok=True)
     os.environ["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"  # so that python is this one

@@ -225,8 +225,8 @@ def measure(runs: pd.DataFrame, wanted: Runs, env: str) -> Estimate | None:
         seeds = list(map(Estimate, np.log(probed.nmse), probed.seed_margin))
     else:
         seeds = scores(runs, wanted, env)
-        if "seed_margin" in runs and runs.seed_margin.notna().any():
-            seeds = [Estimate(seed.value, runs.seed_margin.max()) for seed in seeds]
+        if "score_margin" in runs:  # a few seeds can agree by chance, so it never narrows an interval over episodes
+            seeds = [Estimate(seed.value, np.fmax(seed.margin, runs.score_margin.max())) for seed in seeds]
     if not seeds:
         return None
     values, margins = zip(*seeds)
@@ -245,7 +245,8 @@ def judge(runs: pd.DataFrame, comparison: Comparison) -> tuple[str, Verdict]:
     else:
         cells = [np.log(select(runs, *side).nmse.dropna()).tolist() for side in sides]
     is_repeated = all(len(cell) > 1 for cell in cells)
-    runs = runs.assign(seed_margin=pooled_margin(cells) if is_repeated else math.nan)
+    spread = pooled_margin(cells) if is_repeated else math.nan
+    runs = runs.assign(score_margin=spread) if is_score else runs.assign(seed_margin=spread)
     pairs = [(measure(runs, comparison.ours, env), measure(runs, comparison.other, env)) for env in comparison.envs]
     found = [(ours, other) for ours, other in pairs if ours and other]
     if not found:

@@ -15,7 +15,7 @@ from common.cli import UserError, atomic_path
 from reports import claims, defaults, recorded
 from reports.claims import Claim, Comparison, Runs
 from reports.overnight import ONE_PER_SUITE, UNMASKED_IDM, suite_of
-from reports.runs import read_runs
+from reports.runs import read_runs, without_shared
 
 ENVS = ONE_PER_SUITE
 FEWER_LABELS = {"dcs": 1000, "dmw": 750}
@@ -68,7 +68,8 @@ def commands(env: str) -> list[str]:
 
 def on_preset_data(runs: pd.DataFrame) -> pd.DataFrame:
     """The rows of `read_runs` or of a record that have today's preset and its data."""
-    return runs[runs.notes.map(defaults.PRESET_NOTES.issubset) & ~runs.former_preset]
+    is_todays = ~runs.former_preset & runs.notes.map({defaults.EARLIER}.isdisjoint)
+    return runs[runs.notes.map(defaults.PRESET_NOTES.issubset) & is_todays]
 
 
 def planned(runs: pd.DataFrame) -> pd.DataFrame:
@@ -88,7 +89,9 @@ def summary(runs_dir: Path, envs: Sequence[str]) -> str:
     runs = runs[runs.env.isin(envs)]
     if runs.empty:
         raise UserError(f"{runs_dir} has no finished runs of the claims on these tasks; add --jobs to run them")
+    title = f"The paper's claims{without_shared(runs)[1]}"  # which names any flag that all runs were given
     report = runs_dir / "claims.md"
     with atomic_path(report) as path:
-        path.write_text(f"# The paper's claims\n\n{claims.LEGEND}\n{claims.markdown(runs, claims=tested)}\n")
-    return f"{claims.markdown(runs, is_short=True, claims=tested)}\n\n{claims.LEGEND}All comparisons are in {report}."
+        path.write_text(f"# {title}\n\n{claims.LEGEND}\n{claims.markdown(runs, claims=tested)}\n")
+    table = claims.markdown(runs, is_short=True, claims=tested)
+    return f"{title}:\n\n{table}\n\n{claims.LEGEND}All comparisons are in {report}."

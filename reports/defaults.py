@@ -32,6 +32,7 @@ LABELS = {"dcs": 4000, "dmw": 2000}  # those of --laptop
 GIGABYTES = 1.6  # of the largest dataset, with its masks
 MASKS = ["--mask-source", "sam"]
 PRESET_NOTES = {"laptop", "synthetic backgrounds"}
+EARLIER = "earlier preset"
 DIGITS = {"nmse": 3, "action_nmse": 3, "score": 2}
 TITLES = {"nmse": "NMSE", "action_nmse": "actions' NMSE", "score": "score"}
 LEGEND = """NMSE is the linear probe's at k = 1. The actions' NMSE is that of the decoder or supervised IDM whose
@@ -50,19 +51,24 @@ def score(policy: pd.Series) -> float:
 
 
 def with_earlier_presets(runs: pd.DataFrame) -> pd.DataFrame:
-    """Notes which rows of `read_runs` began when a built-in script had other defaults. They resume with those."""
+    """Notes which rows of `read_runs` began when a built-in script had other defaults. They resume with those.
+
+    Rows with today's defaults lose the notes that told them from such runs, so their labels do not depend on these.
+    """
     modules = {script.removesuffix(".py").rpartition(".")[2]: script.removesuffix(".py") for script in ROWS.values()}
 
-    def is_earlier(run: Any) -> bool:
+    def notes_of(run: Any) -> list[str]:
         if run.script not in modules or not run.laptop:
-            return False
+            return run.notes
         today = fixed_settings(importlib.import_module(modules[run.script]).defaults(run.env, False, True))
         stored = defaults_of(json.loads(json.dumps(today, default=str)), [])
         # A file of pretrained weights is given on the command line, though the run's name leaves it out.
-        given = {flag: value for flag, value in run.defaults.items() if not flag.endswith("-checkpoint")}
-        return any(stored.get(flag, value) != value for flag, value in given.items())
+        own = {flag: value for flag, value in run.defaults.items() if not flag.endswith("-checkpoint")}
+        if any(stored.get(flag, value) != value for flag, value in own.items()):
+            return [*run.notes, EARLIER]
+        return [note for note in run.notes if note not in {f"{flag}={value}" for flag, value in own.items()}]
 
-    return runs.assign(notes=[run.notes + ["earlier preset"] * is_earlier(run) for run in runs.itertuples()])
+    return runs.assign(notes=[notes_of(run) for run in runs.itertuples()])
 
 
 def policies(runs: pd.DataFrame, envs: list[str]) -> pd.DataFrame:

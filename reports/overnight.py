@@ -41,7 +41,7 @@ TUNED = {
     ("tuned IDM", "dmw"): "baselines.idm --idm-lr 0.01 --idm-weight-decay 1.0",
 }
 # Places in BUDGETS. The IDM's preset is tuned, so its entries above only name stored runs.
-TUNED_BUDGETS = {"tuned MaskLAM": (1, 2), "tuned LAPO": (2,)}
+TUNED_BUDGETS = {"tuned MaskLAM": (1, 2), "tuned LAPO": (2,), "tuned IDM": ()}
 
 # Estimates for one core of a 2 GHz Xeon.
 DATA_MINUTES = {"dcs": 10, "dmw": 7}
@@ -81,9 +81,12 @@ def experiments(methods: list[str], env: str) -> dict[str, tuple[list[str], list
         counts = [str(count) for place, count in enumerate(BUDGETS[suite_of(env)]) if not places or place in places]
         return f"{run} --num-labels {' '.join(counts)}"
 
-    tuned = [with_budgets(TUNED[name, suite_of(env)], places) for name, places in TUNED_BUDGETS.items() if not methods]
+    tuned = [with_budgets(TUNED[name, suite_of(env)], places) for name, places in TUNED_BUDGETS.items() if places]
     return {
-        "label-budget": (ONE_PER_SUITE, [with_budgets(run) for run in methods or policies] + tuned),
+        "label-budget": (
+            ONE_PER_SUITE,
+            [with_budgets(run) for run in methods or policies] + ([] if methods else tuned),
+        ),
         "main-table": (DCS + DMW, stage_1(methods or table)),
         "clean": (CLEAN, stage_1([f"{run} --no-distractors" for run in methods or policies[:2]])),
         "latent-dim": (SWEPT["dcs"], stage_1([f"{run} --latent-dim {size}" for run in losses for size in (64, 256)])),

@@ -54,7 +54,7 @@ def write(
 ) -> None:
     """Adds rows of `read_runs` to the record, so that the plan can run in parts.
 
-    A repeated run replaces its row, unless it has only some of that row's policies.
+    A repeated run replaces its row, unless it lacks one of that row's policies.
     more: columns to keep beside COLUMNS.
     """
     record = read_json(path) if path.exists() else {"frames": {}, "runs": []}
@@ -74,7 +74,7 @@ def write(
     added = [row | origin(folder) for row, folder in zip(known, runs.folder)]
     merged: dict[str, dict[str, Any]] = {}
     for run in record["runs"] + added:
-        if not budgets(run) < budgets(merged.get(identity(run), {})):
+        if budgets(run) >= budgets(merged.get(identity(run), {})):
             merged[identity(run)] = run
     write_json(path, record | {"runs": [merged[name] for name in sorted(merged)]})
 

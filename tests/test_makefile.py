@@ -86,10 +86,11 @@ def test_only_a_quick_start_that_began_with_other_flags_gets_them(updates):
     assert printed.count("--weight-decay 1") == 2 * printed.count("--no-idm-mask") == (2 if updates == 500 else 0)
 
 
-@pytest.mark.parametrize(("difference", "count"), [("laptop", 0), ("laptop_lam-weight-decay=None_lam-updates=1000", 2)])
-def test_the_quick_start_has_the_tuned_presets_unless_it_began_without(difference, count):
-    write_json(Path("runs/lapo/cheetah-run/start-sam/seed1/result.json"), {"difference": difference})
-    assert make("--dry-run", "quickstart")[0].count("--lam-lr 0.003 --lam-weight-decay None") == count
+@pytest.mark.parametrize("kept", [[], ["lam-lr=0.003"], ["lam-lr=0.003", "lam-weight-decay=None"]])
+def test_the_quick_start_has_the_tuned_presets_unless_it_began_without(kept):
+    difference = "_".join(["laptop", "lam-updates=1000", *kept])
+    write_json(Path("runs/masklam/cheetah-run/start-sam/seed1/result.json"), {"difference": difference})
+    assert re.findall(r"--(lam-lr\S*|lam-weight-decay\S*)", make("--dry-run", "quickstart")[0]) == 2 * kept
 
 
 @pytest.mark.parametrize(("stored", "count"), [({"seed": 1}, 0), ({"lam_weight_decay": None}, 1)])

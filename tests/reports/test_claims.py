@@ -218,7 +218,7 @@ def test_scores_of_several_seeds_get_an_interval_over_seeds(runs, spread, verdic
         return [policy | {"success_rate": policy.get("success_rate", 0) + step} for policy in run.policies]
 
     runs["policies"] = [spread_out(run) for run in runs.itertuples()]
-    margin = 2.776 * spread * np.sqrt(2 / 3)
+    margin = max(2.776 * spread * np.sqrt(2 / 3), np.hypot(0.08, 0.04) / np.sqrt(3))  # or that of the episodes
     push = row(runs, "better policies", monkeypatch, suite=1)
     assert push.verdict == verdict and push.ours.endswith(f"({0.4 - margin:.2f} to {0.4 + margin:.2f} over seeds)")
     assert row(runs[runs.seed == 1], "better policies", monkeypatch, suite=1).ours.endswith("over episodes)")
@@ -242,11 +242,14 @@ def test_the_claims_share_the_main_tables_data_and_commands(tmp_path, monkeypatc
         printed(capsys, env=["reach"], dry_run=True)
 
 
-def test_clean_runs_wait_for_their_own_dataset(tmp_path):
+def test_clean_runs_wait_for_their_own_dataset_whose_size_counts(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(reproduce, "is_there", lambda args, env, masks="gt", render="distractor": render != "clean")
     args = reproduce.Args("claims", ["push"], laptop=True, data_dir=tmp_path)
     _, groups = reproduce.plan(args, reproduce.run_commands(args, ["--laptop"]))
     (clean,) = (group for group in groups if "--no-distractors" in str(group.commands))
     assert clean.needs == "data_push_clean" and len(clean.commands) == 2 * 3
+    reproduce.print_cost(args, reproduce.run_commands(args, ["--laptop"]))
+    assert f"Datasets to make: {defaults.GIGABYTES} GB" in capsys.readouterr().err
 
 
 def test_the_claims_plan_decides_every_claim_and_all_of_it_is_recorded(tmp_path, monkeypatch, capsys):
@@ -263,6 +266,24 @@ def test_the_claims_plan_decides_every_claim_and_all_of_it_is_recorded(tmp_path,
     main_table.main(main_table.Args(record=Path("record.json")))
     assert len(read_json(Path("record.json"))["runs"]) == len(commands)
     assert capsys.readouterr().out.splitlines()[-len(rows) + 1 :] == rows[1:]
+
+
+def test_runs_of_an_earlier_preset_neither_count_nor_hide_todays(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+
+    def write(command, **stored):
+        write_result(Path("runs"), f"python {command} --laptop", {"data.backgrounds": "synthetic"} | stored)
+
+    write("masklam.py --env push --seed 2", lam_lr=0.5)
+    with pytest.raises(UserError, match="no finished runs of the claims"):
+        printed(capsys, table=True)
+    today = parse("masklam", "dmw")[0]
+    for flags in ("", " --mask-source sam"):
+        write(
+            f"masklam.py --env push --seed 1{flags}", **{name: today[name] for name in ("lam_lr", "lam_weight_decay")}
+        )
+    (row,) = (line for line in printed(capsys, table=True, env=["push"]) if "distilled for the task" in line)
+    assert " 1.00 " in row
 
 
 @pytest.mark.parametrize("env", default_claims.ENVS)

@@ -101,7 +101,7 @@ def test_a_record_grows_in_parts_and_takes_the_latest_repetition(tmp_path, data_
 
 def test_a_repetition_that_stopped_earlier_leaves_the_recorded_policies(tmp_path, data_dir):
     path = tmp_path / "record.json"
-    for part, (budgets, kept) in enumerate([([750, 2000], 0), ([2000], 0), ([], 0), ([750, 2000], 3)]):
+    for part, (budgets, kept) in enumerate([([2000], 0), ([750], 0), ([], 0), ([750, 2000], 3)]):
         write_run(tmp_path / f"runs{part}", "lapo", part)
         (result,) = tmp_path.glob(f"runs{part}/**/result.json")
         write_json(result, read_json(result) | {f"policy-{labels}": {"success_rate": 1} for labels in budgets})
