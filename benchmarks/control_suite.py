@@ -137,19 +137,20 @@ def table(record: Record) -> str:
 
 
 def draw(record: Record, path: Path) -> None:
-    """Draws a panel for each task and for the mean, with a bar for each row and a line for the paper."""
+    """Draws a panel for each task and for the mean, with a bar for each recorded row and a line for the paper."""
     paper = paper_scores()
+    rows = [row for row in ROWS if scores(record, row)]
     options: dict[str, Any] = {"sharex": True, "sharey": True, "layout": "constrained"}
     figure, axes = pictures.plt.subplots(1, len(paper), figsize=(10, 2.8), **options)
     for axis, task in zip(axes, paper):
-        for place, row in enumerate(ROWS):
+        for place, row in enumerate(rows):
             if score := scores(record, row).get(task):
                 axis.barh(place, score.mean, xerr=score.margin, capsize=3, color="C0" if row == "MaskLAM" else "0.7")
             else:
                 axis.text(0.98, place, "not run", color="0.4", ha="right", va="center", size="small")
         line = axis.axvline(paper[task], color="C3", linestyle="--")
-        axis.set(title=task, xlim=(0, 1), xticks=[0, 0.5, 1], ylim=(len(ROWS) - 0.5, -0.5))
-    axes[0].set_yticks(range(len(ROWS)), [TITLES.get(row, row) for row in ROWS])
+        axis.set(title=task, xlim=(0, 1), xticks=[0, 0.5, 1], ylim=(len(rows) - 0.5, -0.5))
+    axes[0].set_yticks(range(len(rows)), [TITLES.get(row, row) for row in rows])
     figure.supxlabel("return relative to the expert, with its 95% interval", size="medium")
     figure.legend([line], [f"{PAPER_TITLE}, from 128,000 labels"], loc="outside upper right", frameon=False)
     pictures.save(figure, path)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pandas as pd
 import tyro
+from matplotlib.axes import Axes
 
 from common import pictures
 from common.cli import UserError, start_script
@@ -23,11 +24,8 @@ from reports.paper import SEEDS
 from reports.runs import read_runs
 
 NAMES = {"BC": "behavior cloning", "IDM": "supervised IDM"}
-COLORS = {"MaskLAM": "C0", "BC": "0.8", "IDM": "0.8"}
-AXES = {
-    "score": "score relative to the expert (higher is better)",
-    "nmse": "linear-probe NMSE at k = 1 (lower is better)",
-}
+COLORS = {"MaskLAM": "C0", "BC": "0.85", "IDM": "0.85"}
+AXES = {"score": "score (higher is better)", "nmse": "NMSE at k = 1 (lower is better)"}
 
 
 @dataclass
@@ -82,27 +80,37 @@ def table(cells: pd.DataFrame, metrics: Sequence[str] = ("nmse", "score")) -> st
     return "\n".join([lines[0], "|---" * (1 + len(columns)) + "|", *lines[1:]])
 
 
+def draw_seeds(axis: Axes, place: int, seeds: pd.Series, color: str) -> None:
+    """Draws the mean as a bar and as a number, and each seed as a dot. Three seeds also get their interval."""
+    interval = mean_interval(seeds.tolist()) if len(seeds) >= SEEDS else None
+    margin = interval[1] - seeds.mean() if interval else None
+    axis.barh(place, seeds.mean(), xerr=margin, color=color, error_kw={"linewidth": 1})
+    axis.plot(seeds, [place] * len(seeds), "o", markersize=3.5, color="black", markerfacecolor="white")
+    axis.text(1.02, place, f"{seeds.mean():.2f}", va="center", size="small", transform=axis.get_yaxis_transform())
+
+
 def draw(cells: pd.DataFrame, path: Path) -> None:
-    """Draws a panel for each metric and task, with a bar for each method and its interval over seeds."""
+    """Draws a panel for each metric and task, with a row for each method."""
     tasks = tasks_of(cells)
-    figure = pictures.plt.figure(figsize=(1.6 + max(2.2 * len(tasks), 6), 5.4), layout="constrained")
-    for panel, (metric, title) in zip(figure.subfigures(len(AXES)), AXES.items()):
-        rows = [row for row in defaults.ROWS if cells[metric][cells.method == row].notna().any()]
-        axes = panel.subplots(1, len(tasks), sharex=True, sharey=True, squeeze=False)[0]
+    rows = {
+        metric: [row for row in defaults.ROWS if cells[metric][cells.method == row].notna().any()] for metric in AXES
+    }
+    figure = pictures.plt.figure(figsize=(1.6 + max(2.6 * len(tasks), 6), 5.4), layout="constrained")
+    heights = [max(1, len(names)) for names in rows.values()]
+    grid = figure.subplots(len(AXES), len(tasks), sharex=True, sharey="row", squeeze=False, height_ratios=heights)
+    for axes, (metric, names) in zip(grid, rows.items()):
         for axis, env in zip(axes, tasks):
-            for place, row in enumerate(rows):
-                seeds = seeds_of(cells, row, env, metric)
-                if seeds.empty:
+            for place, row in enumerate(names):
+                if len(seeds := seeds_of(cells, row, env, metric)):
+                    draw_seeds(axis, place, seeds, COLORS.get(row, "0.6"))
+                else:
                     axis.text(0.01, place, "not run", color="0.4", va="center", size="small")
-                    continue
-                interval = mean_interval(seeds.tolist())
-                margin = interval[1] - seeds.mean() if interval else None
-                bar = axis.barh(place, seeds.mean(), xerr=margin, capsize=3, color=COLORS.get(row, "0.55"))
-                axis.bar_label(bar, fmt="%.2f", padding=3, size="small")
-            axis.set(title=env, xlim=(0, 1.15), xticks=[0, 0.5, 1], ylim=(len(rows) - 0.5, -0.5))
+            axis.set(title=env, xlabel=AXES[metric], ylim=(len(names) - 0.5, -0.5))
+            axis.tick_params(labelbottom=True)
             axis.spines[["top", "right"]].set_visible(False)
-        axes[0].set_yticks(range(len(rows)), [NAMES.get(row, row) for row in rows])
-        panel.supxlabel(title, size="medium")
+        axes[0].set_yticks(range(len(names)), [NAMES.get(row, row) for row in names])
+    largest = cells[list(AXES)].max(axis=None)
+    grid[0, 0].set(xticks=[0, 0.5, 1], xlim=(0, max(1, largest) + 0.05))
     pictures.save(figure, path)
 
 

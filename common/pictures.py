@@ -12,12 +12,15 @@ import torch
 from matplotlib import pyplot as plt
 from torch import Tensor
 
-from common.cli import atomic_path
+from common.cli import UserError, atomic_path
 from common.data import Batch, Dataset, normalise, ordered
 from common.masks import resize, unpack_masks
 
 
 def save(figure: Any, path: Path) -> None:
+    if path.suffix[1:].lower() not in figure.canvas.get_supported_filetypes():
+        plt.close(figure)
+        raise UserError(f"{path}: a figure's name must end in an image format, such as .png, .pdf or .svg")
     with atomic_path(path) as temporary:
         figure.savefig(temporary, dpi=120, bbox_inches="tight")
     plt.close(figure)

@@ -152,15 +152,20 @@ def test_the_main_table_has_the_presets_labels_and_says_when_an_interval_lacks_a
     ]
 
 
-def test_a_bar_of_the_figure_is_the_mean_over_seeds(monkeypatch):
+def test_the_figure_has_each_seed_their_mean_and_with_three_their_interval(monkeypatch):
     for seed in (1, 2, 3):
         write_run("masklam", seed, {"trained": {"nmse": seed / 10}, "policy-2000": {"success_rate": seed / 5}})
-    write_run("bc", 1, {"policy-2000": {"success_rate": 0.1}})
+    for seed in (1, 2):
+        write_run("bc", seed, {"policy-2000": {"success_rate": seed / 10}})
     figures = []
     monkeypatch.setattr(main_table.pictures, "save", lambda figure, _: figures.append(figure))
     main_table.draw(main_table.cells_of(read_runs(Path("runs"))), Path("figure.png"))
     scores, errors = ([bar.get_width() for bar in axis.patches] for axis in figures[0].axes)
-    assert scores == pytest.approx([0.4, 0.1]) and errors == pytest.approx([0.2])
+    assert scores == pytest.approx([0.4, 0.15]) and errors == pytest.approx([0.2])
+    axis = figures[0].axes[0]
+    assert [list(dots.get_xdata()) for dots in axis.lines] == [[0.2, 0.4, 0.6], [0.1, 0.2]]
+    (interval,) = axis.collections
+    assert interval.get_segments()[0][:, 0] == pytest.approx([-0.097, 0.897], abs=1e-3)
 
 
 def test_a_file_of_pretrained_weights_is_no_earlier_preset(capsys):
