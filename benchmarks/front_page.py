@@ -1,7 +1,9 @@
 """Makes the README's animation: the policies of LAPO and MaskLAM, the pixels in each loss, and where each IDM looks.
 
-python -m benchmarks.control_suite --tasks cheetah-run --rows MaskLAM LAPO
-python -m benchmarks.front_page
+python -m benchmarks.front_page --lapo runs/lapo/cheetah-run/laptop_mask-source=sam/seed2 \\
+    --masklam runs/masklam/cheetah-run/laptop_mask-source=sam/seed2
+
+The README shows these runs of reproduce.py defaults. Without flags, it films those of benchmarks.control_suite.
 """
 
 from __future__ import annotations
