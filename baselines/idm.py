@@ -46,6 +46,10 @@ class Args(arguments.Args):
     """IDM: weight decay; None: --weight-decay"""
     idm_clip: float = math.inf
     """IDM: largest norm of the gradient"""
+    idm_censored_loss: bool = field(default=False, kw_only=True)
+    """IDM: a squared error that ignores overshooting -1 and 1, as in the methods' decoders with --censored-loss"""
+    idm_shift: int = field(default=0, kw_only=True)
+    """IDM: largest random shift of its frames in training, in pixels of --idm-size"""
     probe_size: int = 10_000
     """the IDM's NMSE is measured on ten times as many held-out transitions, like the methods' final NMSE"""
     input_mask: bool = False
@@ -95,7 +99,7 @@ class MaskedInverseDynamics(InverseDynamics):
     def predict(self, batch: Batch) -> torch.Tensor:
         frames = normalise(batch["frames"], self.max_size).contiguous()
         agent = resize(unpack_masks(batch["masks"], batch["frames"].shape[2]), frames.shape[-1])
-        return self.decoder(self.encoder(frames.mul_(agent).flatten(1, 2)))
+        return self.regress(frames.mul_(agent))
 
 
 def windows_of(dataset: Dataset, idm: InverseDynamics) -> Dataset:
@@ -130,6 +134,8 @@ def relabel(idm: InverseDynamics, train_set: Dataset, labelled: np.ndarray, devi
 def main(args: Args) -> None:
     if args.idm_size is not None and (args.idm_size < 8 or args.idm_size % 8):
         raise UserError(f"--idm-size {args.idm_size}: must be a positive multiple of 8")
+    if args.idm_shift < 0:
+        raise UserError(f"--idm-shift {args.idm_shift}: must be at least 0")
     device = get_device(args.device)
     network = MaskedInverseDynamics if args.input_mask else InverseDynamics
     train_set, test_set = open_labelled(args, network.fields)
@@ -143,10 +149,11 @@ def main(args: Args) -> None:
         torch.manual_seed(args.seed)
         policy = Policy(train_set, args.policy_scale, args.latent_dim, device, args.encoder)
         idm = network(train_set, args.idm_scale, args.latent_dim, device, args.encoder, args.idm_size)
+        idm.shift = args.idm_shift
         labelled = train_set.labelled(count, args.seed)
 
         idm_batches = partial(labelled_batches, windows_of(train_set, idm), labelled, args, device, fields=idm.fields)
-        fit(run, args, f"idm-{count}", idm, idm_batches)
+        fit(run, args, f"idm-{count}", idm, idm_batches, args.idm_censored_loss)
         run.once(f"idm-{count}", partial(held_out_error, idm, train_set, test_set, args, device))
 
         relabelled = relabel(idm, train_set, labelled, device)

@@ -12,7 +12,7 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from baselines.arguments import Args
-from baselines.skeleton import StridedEncoder, train
+from baselines.skeleton import StridedEncoder, random_shift, train
 from common.cli import UserError
 from common.data import Batch, Dataset, ahead, normalise, open_split
 from common.run import Run
@@ -31,6 +31,7 @@ class Policy(nn.Module):
 
     max_size: int | None = None
     seen: tuple[int, ...] = (0, 1, 2)  # of a window's frames t-2, t-1, t, t+1
+    shift = 0  # the largest random shift of a window in training, in the pixels that the encoder sees
 
     def __init__(
         self,
@@ -51,7 +52,12 @@ class Policy(nn.Module):
 
     def forward(self, frames: Tensor) -> Tensor:
         stack = torch.stack([frames[:, index] for index in self.seen], dim=1)
-        return self.decoder(self.encoder(normalise(stack, self.max_size).flatten(1, 2)))
+        return self.regress(normalise(stack, self.max_size))
+
+    def regress(self, window: Tensor) -> Tensor:
+        """Maps normalized frames (B, F, 3, H, W) to actions. All frames of a window get the same shift."""
+        stack = window.flatten(1, 2)
+        return self.decoder(self.encoder(random_shift(stack, self.shift) if self.training and self.shift else stack))
 
     def predict(self, batch: Batch) -> Tensor:
         return self(batch["frames"])
@@ -107,11 +113,14 @@ def labelled_batches(
     return ahead(load, itertools.count(start), device)
 
 
-def fit(run: Run, args: Args, stage: str, network: Policy, batches: Callable[..., Iterator[Batch]]) -> None:
-    """Trains a network on the mean squared error of its actions."""
+def fit(
+    run: Run, args: Args, stage: str, network: Policy, batches: Callable[..., Iterator[Batch]], censored: bool = False
+) -> None:
+    """Trains a network on the mean squared error of its actions. If censored, they may overshoot a target of ±1."""
 
     def loss(batch: Batch) -> dict[str, Tensor]:
-        return {"loss": F.mse_loss(network.predict(batch).float(), batch["action"].float())}
+        predicted, action = network.predict(batch).float(), batch["action"].float()
+        return {"loss": F.mse_loss(cloning.censor(predicted, action) if censored else predicted, action)}
 
     print_networks(**{stage: network})
     train(run, args, stage, network, loss, batches)
