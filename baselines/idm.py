@@ -58,9 +58,9 @@ class Args(arguments.Args):
     """the IDM sees larger frames averaged down to so many pixels, a multiple of 8"""
 
 
-LAPTOP_TUNED = {  # by suite, the best points of the methods' grid
-    "dcs": {"idm_lr": 0.003, "idm_weight_decay": 1.0},
-    "dmw": {"idm_lr": 0.001, "idm_weight_decay": 3.0},
+LAPTOP_TUNED = {  # by suite, the best point of the methods' grid, the best shift, and the loss of their decoders
+    "dcs": {"idm_lr": 0.003, "idm_weight_decay": 1.0, "idm_shift": 1, "idm_censored_loss": True},
+    "dmw": {"idm_lr": 0.001, "idm_weight_decay": 3.0, "idm_shift": 1},
 }
 
 

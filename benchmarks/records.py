@@ -24,7 +24,7 @@ FORMER_POLICY = {"dcs": "--num-labels 20000 --policy-updates 9000 --eval-envs 10
 UNTUNED = {
     "lapo.py": "--lam-lr 0.003 --lam-weight-decay None --warp --max-offset 4",
     "masklam.py": "--lam-lr 0.003 --lam-weight-decay None",
-    "-m baselines.idm": "--idm-lr 0.002 --idm-weight-decay None",
+    "-m baselines.idm": "--idm-lr 0.002 --idm-weight-decay None --idm-shift 0 --no-idm-censored-loss",
 }
 
 

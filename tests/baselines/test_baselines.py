@@ -17,6 +17,7 @@ import reproduce
 from baselines import bc, idm, skeleton, supervised
 from common.cli import UserError, write_json
 from common.data import Dataset
+from common.run import read_metrics
 from common.tasks import TASKS
 from laptop_recipe import blocks
 
@@ -35,7 +36,8 @@ def test_networks_and_training_loop_are_the_methods():
 def test_defaults_are_the_methods(env, quick, laptop):
     method = masklam.defaults(env, quick, laptop)
     expected = {name.replace("lam_", "idm_"): value for name, value in vars(method).items()}
-    expected |= {"swap_backgrounds": False, "idm_weight_decay": None}
+    expected |= {"swap_backgrounds": False, "idm_weight_decay": None, "idm_shift": 0}
+    expected["idm_censored_loss"] = method.censored_loss
     if laptop:  # the policy is the same; the IDM keeps stacked frames, and has no fewer samples
         own = {"idm_scale": 2, "latent_dim": 128, "batch_size": 64} | idm.LAPTOP_TUNED[TASKS[env].suite]
         own["idm_updates"] = idm.defaults(env, quick, laptop).idm_updates
@@ -78,6 +80,39 @@ def test_the_idms_weight_decay_leaves_the_policy_alone(tmp_path, monkeypatch):
     flags = "--env planted --num-labels 10 --policy-updates 1 --idm-updates 1 --weight-decay 0.1 --idm-weight-decay 2"
     run("baselines.idm", tmp_path, *flags.split(), "--variant", "x")
     assert decays == [2, 0.1]
+
+
+@pytest.mark.parametrize("mask", ["--input-mask", "--no-input-mask"])
+def test_only_the_idm_is_shifted_and_only_in_training(mask, tmp_path, monkeypatch):
+    shifted = []
+
+    def spy(stack, pixels):
+        shifted.append((stack.shape[1], pixels, torch.is_grad_enabled()))
+        return stack
+
+    monkeypatch.setattr(supervised, "random_shift", spy)
+    planted.write(tmp_path / "data", train=3, test=1, size=16, shards=1)
+    flags = f"--env planted --variant x --num-labels 10 --policy-updates 1 --idm-updates 2 {mask} --idm-shift".split()
+    with pytest.raises(UserError, match="--idm-shift -1: must be at least 0"):
+        run("baselines.idm", tmp_path, *flags, "-1")
+    run("baselines.idm", tmp_path, *flags, "3")
+    assert shifted == [(3 * (7 if mask == "--input-mask" else 6), 3, True)] * 2
+
+
+@pytest.mark.parametrize(("flag", "expected"), [("--idm-censored-loss", 0), ("--no-idm-censored-loss", 4)])
+def test_the_censored_idm_may_overshoot_a_clipped_action(flag, expected, tmp_path, monkeypatch):
+    data_dir = planted.write(tmp_path / "data", train=3, test=1, size=16, shards=1)
+    with h5py.File(data_dir / "planted/train/00000.h5", "r+") as file:
+        file["action"][:] = np.sign(file["action"])
+    predict = supervised.Policy.predict
+    monkeypatch.setattr(
+        supervised.Policy, "predict", lambda self, batch: 0 * predict(self, batch) + 3 * batch.get("action", 0)
+    )
+    flags = f"--env planted --variant x --num-labels 10 --policy-updates 1 --idm-updates 1 --log-every 1 {flag}"
+    run("baselines.idm", tmp_path, *flags.split())
+    losses = {line["stage"]: line["loss"] for line in read_metrics(tmp_path / "runs/idm/planted/x/seed1")}
+    assert losses["idm-10"] == pytest.approx(expected)
+    assert losses["policy-10"] > 0
 
 
 @pytest.mark.slow

@@ -53,15 +53,19 @@ def test_the_preset_is_the_best_point_of_a_grid_that_went_beyond_its_edge(row, t
 
 
 @pytest.mark.parametrize(("tuned_on", "env"), SUITES.items())
-def test_the_supervised_idm_has_the_best_point_of_the_same_grid(tuned_on, env, monkeypatch):
-    errors = {}
+def test_the_supervised_idm_has_the_best_point_of_the_same_grid_and_the_best_shift(tuned_on, env, monkeypatch):
+    errors, shifts = {}, {}
     for run in read_json(ROOT / "benchmarks/results/idm_grid_cpu.json")["runs"]:
         args = command_args(run["command"].replace("-m baselines.idm", "baselines/idm.py"), monkeypatch)
-        if args.env == tuned_on:
+        if args.env == tuned_on and "--idm-shift" in run["command"]:
+            shifts[args.idm_shift] = run[f"idm-{args.num_labels[0]}"]["nmse"]
+        elif args.env == tuned_on:
             errors[args.idm_lr, args.idm_weight_decay] = run[f"idm-{args.num_labels[0]}"]["nmse"]
     assert len(errors) == 5 and errors.keys() == set(protocol.points(errors))
     preset = idm.defaults(env, False, True)
     assert (preset.idm_lr, preset.idm_weight_decay) == min(errors, key=errors.get)
+    shifts[0] = min(errors.values())
+    assert len(shifts) == 3 and preset.idm_shift == min(shifts, key=shifts.get)
 
 
 def test_a_given_weight_decay_reaches_the_supervised_idm(monkeypatch):
