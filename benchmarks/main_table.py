@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+import numpy as np
 import pandas as pd
 import tyro
 from matplotlib.axes import Axes
@@ -85,8 +86,9 @@ def draw_seeds(axis: Axes, place: int, seeds: pd.Series, color: str) -> None:
     interval = mean_interval(seeds.tolist()) if len(seeds) >= SEEDS else None
     margin = interval[1] - seeds.mean() if interval else None
     axis.barh(place, seeds.mean(), xerr=margin, color=color, error_kw={"linewidth": 1})
-    axis.plot(seeds, [place] * len(seeds), "o", markersize=3.5, color="black", markerfacecolor="white")
-    axis.text(1.02, place, f"{seeds.mean():.2f}", va="center", size="small", transform=axis.get_yaxis_transform())
+    heights = place + np.linspace(-0.4, 0.4, len(seeds) + 2)[1:-1]  # so that equal seeds do not hide each other
+    axis.plot(seeds, heights, "o", markersize=3.5, color="black", markerfacecolor="white")
+    axis.text(-0.02, place, f"{seeds.mean():.2f}", ha="right", va="center", transform=axis.get_yaxis_transform())
 
 
 def draw(cells: pd.DataFrame, path: Path) -> None:
@@ -107,6 +109,7 @@ def draw(cells: pd.DataFrame, path: Path) -> None:
                     axis.text(0.01, place, "not run", color="0.4", va="center", size="small")
             axis.set(title=env, xlabel=AXES[metric], ylim=(len(names) - 0.5, -0.5))
             axis.tick_params(labelbottom=True)
+            axis.tick_params("y", length=0, pad=36)  # which leaves room for the means
             axis.spines[["top", "right"]].set_visible(False)
         axes[0].set_yticks(range(len(names)), [NAMES.get(row, row) for row in names])
     largest = cells[list(AXES)].max(axis=None)

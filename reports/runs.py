@@ -30,6 +30,11 @@ SWEEPS = ["latent-dim", "occlusion", "mask-dilation"]
 RECIPE = {"laptop", "no-idm-mask"}  # notes that the points of a sweep may have
 DISTILLED = "mask-source=distilled SAM"  # mask names have no spaces, so no flag gives this setting
 MASK_FREE = ("lapo", "laom_labels", "lapo_slots")  # masks reach only their policies and metrics
+# By stage, the settings that came with a change of a preset, and their values in runs that are too old to have them.
+ADDED_TO_PRESETS: dict[str, dict[str, Any]] = {
+    "lam": {"lam_weight_decay": None},
+    "idm": {"idm_shift": 0, "idm_censored_loss": False},
+}
 
 
 def settings_of(command: str) -> tuple[str, frozenset[str]]:
@@ -99,8 +104,8 @@ def read_run(folder: Path) -> dict[str, Any]:
     if settings - known - RECIPE:  # with flags of its own it is a row of the tables, not a point of a sweep
         known = frozenset(setting for setting in known if setting.partition("=")[0] not in SWEEPS)
     own, metrics = read_json(folder / "args.json"), read_metrics(folder)
-    if "lam_lr" in own:
-        own.setdefault("lam_weight_decay", None)  # a preset has set it since it was added, so its absence counts
+    for stage, absent in ADDED_TO_PRESETS.items():
+        own = absent | own if f"{stage}_lr" in own else own
     policies = {int(name.removeprefix("policy-")): value for name, value in result.items() if "policy-" in name}
     usual = 5000 if args["quick"] else 128_000
     if args.get("laptop"):

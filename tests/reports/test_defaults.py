@@ -12,6 +12,7 @@ import make_dataset
 import reproduce
 from benchmarks import main_table
 from common.cli import UserError, read_json, write_json
+from common.run import fixed_settings
 from common.tasks import TASKS
 from reports import defaults, recorded
 from reports.runs import read_runs
@@ -121,6 +122,9 @@ def test_the_recorded_runs_have_todays_defaults():
             if today[flag.replace("-", "_")] != float("inf") and flag != "raft-checkpoint"
         }
         assert "policy-updates" in finite and finite == {flag: today[flag.replace("-", "_")] for flag in finite}
+        given = {"env", "seed", "laptop", "mask_source"} | {flag.replace("-", "_") for flag in run["defaults"]}
+        preset, bare = fixed_settings(module.defaults(run["env"], False, True)), vars(module.Args())
+        assert all(value == bare[name] for name, value in preset.items() if name not in given)  # added since the run
         data = make_dataset.settings_of(make_dataset.defaults(run["env"], False, True))
         stored = {name.removeprefix("data."): value for name, value in json.loads(run["data"]).items()}
         assert stored["train_transitions"] and all(data[name] == stored[name] for name in data.keys() & stored.keys())
@@ -164,6 +168,7 @@ def test_the_figure_has_each_seed_their_mean_and_with_three_their_interval(monke
     assert scores == pytest.approx([0.4, 0.15]) and errors == pytest.approx([0.2])
     axis = figures[0].axes[0]
     assert [list(dots.get_xdata()) for dots in axis.lines] == [[0.2, 0.4, 0.6], [0.1, 0.2]]
+    assert len(set(axis.lines[0].get_ydata())) == 3
     (interval,) = axis.collections
     assert interval.get_segments()[0][:, 0] == pytest.approx([-0.097, 0.897], abs=1e-3)
 
@@ -173,6 +178,16 @@ def test_a_file_of_pretrained_weights_is_no_earlier_preset(capsys):
     (path,) = Path("runs").glob("**/args.json")
     write_json(path, read_json(path) | {"raft_checkpoint": "raft.pth"})
     assert cells(printed(capsys, table=True))[1][1] == "LAOF"
+
+
+def test_a_supervised_idm_that_is_older_than_its_shift_has_an_earlier_preset(capsys):
+    today = importlib.import_module("baselines.idm").defaults("push", False, True)
+    for seed, settings in {1: {}, 2: {"idm_shift": today.idm_shift}}.items():
+        write_run("idm", seed, {"policy-2000": {"success_rate": seed / 10}})
+        (path,) = Path("runs").glob(f"**/seed{seed}/args.json")
+        write_json(path, read_json(path) | {"idm_lr": today.idm_lr} | settings)
+    rows = {row[-1]: row[1] for row in cells(printed(capsys, table=True))[1:3]}
+    assert "earlier preset" in rows["0.10"] and rows["0.20"] == "IDM"
 
 
 def test_a_run_with_an_earlier_preset_is_named_and_never_averaged_with_todays(capsys):
