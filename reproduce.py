@@ -390,9 +390,10 @@ def print_table(args: Args) -> None:
         scale = "with" if args.quick else "without"
         raise UserError(f"{args.runs_dir} has no finished runs of these tasks {scale} --quick; add --jobs to run them")
     ours = recorded.beside(runs) if args.laptop and args.methods else runs[:0]
+    ours = ours[ours.former_preset.isin(runs.former_preset)]  # the preset of 0.29.1 has a wider z and an untuned LAPO
     print(f"\n{summary(runs, ours)}")
-    if len(ours) and ours.former_preset.any() and not runs.former_preset.all():
-        print("\nThe recorded rows have the preset of 0.29.1: a wider z, and for MaskLAM a masked input.")
+    if args.laptop and args.methods and ours.empty:
+        print("\nWe have no record of this setup. The experiments defaults and benchmark print ours beside your rows.")
     for line in recorded.other_frames(args.data_dir, sorted(set(ours.env))):
         print(f"\n{line}")
 

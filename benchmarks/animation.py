@@ -97,9 +97,10 @@ def draw_row(folder: Path, title: str, args: Args) -> np.ndarray:
     zoom = max(1, WIDTH // row.shape[1])
     row = row.repeat(zoom, axis=1).repeat(zoom, axis=2)
     titled = returns if args.returns else returns[:1]
+    counts = args.side_by_side or args.returns
     headers = []
     for totals in titled:
-        titles = [f"{title}: {total:.0f}" if args.side_by_side or args.returns else title for total in totals[::stride]]
+        titles = [f"{title}: return {total:.0f}" if counts else title for total in totals[::stride]]
         headers.append(np.stack([draw_header(each, row.shape[2] // len(titled)) for each in titles]))
     return np.concatenate([np.concatenate(headers, axis=2), row], axis=1)
 

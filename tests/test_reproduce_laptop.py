@@ -105,9 +105,7 @@ def test_from_nothing_to_a_claims_figure_at_a_tiny_size(tmp_path, monkeypatch, c
     args = Args("all", ["push"], ["LAPO", "MaskLAM@SAM-distilled"], laptop=True, backgrounds="synthetic", jobs=2)
     reproduce.main(args, "--lam-updates 2 --probe-size 2 --batch-size 4".split())
     printed = capsys.readouterr().out
-    assert (
-        "done (2 of 2)" in printed and "recorded)" in printed and "push has other frames than the recorded" in printed
-    )
+    assert "done (2 of 2)" in printed and "recorded)" not in printed and "no record of this setup" in printed
     runs = read_runs(overnight.RUNS_DIR)
     nmse = runs.set_index("script").nmse
     figure = f"{nmse['masklam'] / nmse['lapo']:.2f} on 1 of 10 tasks"

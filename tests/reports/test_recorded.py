@@ -64,6 +64,19 @@ def test_a_new_method_stands_beside_the_main_table_alone(tmp_path):
     assert not any("w/" in name or "idm-mask" in name for name in names)
 
 
+def test_recorded_rows_stand_only_beside_runs_of_their_preset(tmp_path, monkeypatch, capsys):
+    write_run(tmp_path, "mine", 0.4321)
+    args = reproduce.Args("main-table", methods=["mine"], data_dir=tmp_path, runs_dir=tmp_path, laptop=True)
+    reproduce.print_table(args)
+    printed = capsys.readouterr().out
+    assert "0.432" in printed and "(recorded)" not in printed and "no record of this setup" in printed
+
+    monkeypatch.setattr("reports.runs.has_former_preset", lambda *_: True)
+    reproduce.print_table(args)
+    printed = capsys.readouterr().out
+    assert "LAPO (recorded)" in printed and "push is missing" in printed and "no record" not in printed
+
+
 @pytest.mark.parametrize("note", ["dead", "collapsed", "labels=250"])
 def test_a_recorded_row_stands_beside_a_new_method_however_it_ended(tmp_path, note):
     write_run(tmp_path, "mine", 0.4321)

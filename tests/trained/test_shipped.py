@@ -77,7 +77,7 @@ def test_each_episode_of_the_demo_has_its_own_return(monkeypatch):
     monkeypatch.setattr(animation, "play", play)
     run = find_run("lapo-quickstart")
     (picture,) = animation.draw_row(run, "LAPO", animation.Args(run, episodes=2, steps=1, returns=True))
-    headers = [animation.draw_header(title, animation.WIDTH) for title in ("LAPO: 3", "LAPO: 40")]
+    headers = [animation.draw_header(title, animation.WIDTH) for title in ("LAPO: return 3", "LAPO: return 40")]
     np.testing.assert_array_equal(picture[: animation.HEADER], np.hstack(headers))
 
 
