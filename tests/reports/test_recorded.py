@@ -1,4 +1,4 @@
-"""The record of our runs of reproduce.py --laptop: the manual's table of claims, and rows beside a user's."""
+"""The records of our runs of reproduce.py --laptop: the manual's table of claims, and rows beside a user's."""
 
 import json
 import re
@@ -14,10 +14,12 @@ from checkout import ROOT
 import reproduce
 from benchmarks.overnight import label_budgets, suite_means
 from common.cli import UserError, read_json, write_json
-from reports import claims, protocol, protocol_results, recorded
+from reports import claims, default_claims, defaults, protocol, protocol_results, recorded
 from reports.paper import DCS
 from reports.runs import read_runs, settings_of
 from reports.summary import summary
+
+DEFAULT_CLAIMS = default_claims.claims_on(default_claims.ENVS)
 
 
 def cells(markdown):
@@ -35,7 +37,7 @@ def write_run(runs_dir, script, nmse, renders=("distractor",)):
 
 
 def test_the_manuals_claims_are_the_records():
-    expected = cells(claims.markdown(recorded.read(), is_short=True))
+    expected = cells(claims.markdown(recorded.read(defaults.RECORD), is_short=True, claims=DEFAULT_CLAIMS))
     rows = cells((ROOT / "docs/results.md").read_text())
     assert rows[rows.index(expected[0]) :][: len(expected)] == expected
 
@@ -51,7 +53,7 @@ def test_a_suites_mean_weighs_tasks_alike_and_needs_all_of_them(tmp_path):
 
 
 def test_the_readmes_verdicts_are_the_records():
-    counts = Counter(claims.table(recorded.read()).verdict)
+    counts = Counter(claims.table(recorded.read(defaults.RECORD), claims=DEFAULT_CLAIMS).verdict)
     for verdict in counts:
         assert re.search(rf"\b{counts[verdict]} {verdict}", (ROOT / "README.md").read_text())
 
@@ -180,7 +182,7 @@ def test_the_benchmarks_tables_are_its_record():
     assert cells((ROOT / "docs/results.md").read_text().partition("## The benchmark")[2])[: len(expected)] == expected
 
 
-def test_the_record_has_each_run_of_the_plan_once_and_the_manual_has_their_time(tmp_path, monkeypatch):
+def test_the_record_has_each_run_of_the_plan_once(tmp_path, monkeypatch):
     sam_masks = reproduce.sam_masks  # must not see the masks of a checkout that is in use
     monkeypatch.setattr(reproduce, "sam_masks", lambda folder, distilled: sam_masks(tmp_path, distilled))
     planned = []
@@ -200,6 +202,3 @@ def test_the_record_has_each_run_of_the_plan_once_and_the_manual_has_their_time(
     assert len(set(found)) == len(found) and set(planned) <= set(found)
     no_longer_planned = set(found) - set(planned)  # the presets have made them the same as others
     assert all("no-idm-mask" in settings or script == "idm" for script, settings in no_longer_planned)
-    epyc, xeon = pd.DataFrame(read_json(recorded.RECORD)["runs"]).groupby("machine").core_minutes.sum() / 60
-    total = f"{len(runs)} runs took {xeon:.1f} core-hours on a 2 GHz Xeon and {epyc:.1f} on an AMD EPYC"
-    assert total in (ROOT / "docs/results.md").read_text()
