@@ -109,8 +109,8 @@ CLAIMS = [
         "with the simulator's masks, scores of 0.38 against LAPO's 0.08, and 0.84 against 0.64; "
         "near its peak from 2,000 labels on Meta-World",
         [
-            policies("MaskLAM - LAPO, both tuned, most labels", 2, 2, 0, BOTH_TUNED),
-            policies("the same with fewer labels for MaskLAM", 1, 2, -SCORE_MARGIN, BOTH_TUNED),
+            policies("MaskLAM - LAPO, with equal labels", 2, 2, 0, BOTH_TUNED),
+            policies("MaskLAM with fewer labels - LAPO", 1, 2, -SCORE_MARGIN, BOTH_TUNED),
         ],
     ),
     Claim(

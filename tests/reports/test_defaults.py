@@ -122,7 +122,8 @@ def test_the_recorded_runs_have_todays_defaults():
             if today[flag.replace("-", "_")] != float("inf") and flag != "raft-checkpoint"
         }
         assert "policy-updates" in finite and finite == {flag: today[flag.replace("-", "_")] for flag in finite}
-        given = {"env", "seed", "laptop", "mask_source"} | {flag.replace("-", "_") for flag in run["defaults"]}
+        flags = [*run["defaults"], *(setting.partition("=")[0] for setting in run["settings"])]  # of an ablation too
+        given = {"env", "seed", "laptop", "mask_source"} | {flag.replace("-", "_") for flag in flags}
         preset, bare = fixed_settings(module.defaults(run["env"], False, True)), vars(module.Args())
         assert all(value == bare[name] for name, value in preset.items() if name not in given)  # added since the run
         data = make_dataset.settings_of(make_dataset.defaults(run["env"], False, True))
