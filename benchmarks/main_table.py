@@ -131,7 +131,7 @@ def main(args: Args) -> None:
     recorded.write(plain, args.data_dir, args.record, args.allow_other_frames, ["defaults", "data"])
     runs = recorded.read(args.record)
     if len(cells := cells_of(runs)):
-        print(table(cells), table(cells, ["action_nmse"]), sep="\n\n", end="\n\n")
+        print(*(table(cells, [metric]) for metric in ("score", "nmse", "action_nmse")), sep="\n\n", end="\n\n")
         if args.figure:
             draw(cells, args.figure)
     print(claims.markdown(runs, is_short=True, claims=default_claims.claims_on(default_claims.ENVS)))

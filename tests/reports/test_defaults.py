@@ -132,11 +132,10 @@ def test_the_recorded_runs_have_todays_defaults():
 
 
 @pytest.mark.parametrize(
-    ("page", "metrics"),
-    [("README.md", ["nmse", "score"]), ("docs/results.md", ["nmse", "score"]), ("docs/results.md", ["action_nmse"])],
+    ("page", "metric"), [("README.md", "score"), *(("docs/results.md", metric) for metric in defaults.TITLES)]
 )
-def test_the_manual_has_the_recorded_table(page, metrics):
-    expected = main_table.table(main_table.cells_of(recorded.read(defaults.RECORD)), metrics)
+def test_the_manual_has_the_recorded_table(page, metric):
+    expected = main_table.table(main_table.cells_of(recorded.read(defaults.RECORD)), [metric])
     assert f"\n\n{expected}\n\n" in (ROOT / page).read_text()
 
 
