@@ -139,6 +139,24 @@ def test_the_manual_has_the_recorded_table(page, metric):
     assert f"\n\n{expected}\n\n" in (ROOT / page).read_text()
 
 
+def test_the_manual_has_a_repetition_of_each_row_beside_its_record():
+    ours = main_table.cells_of(recorded.read(defaults.RECORD)).query("env == 'push' and seed == 1").set_index("method")
+    repeats = {run["command"]: run for run in read_json(ROOT / "benchmarks/results/repeats_cpu.json")["runs"]}
+    table = cells((ROOT / "docs/results.md").read_text().partition("| push, seed 1 |")[2].splitlines())
+    for row, script in defaults.ROWS.items():
+        (run,) = (run for command, run in repeats.items() if f" {script} --env push --seed 1 " in command)
+        again = {
+            "nmse": run.get("trained", {}).get("nmse"),
+            "action_nmse": run.get("decoder-2000", run.get("idm-2000", {})).get("nmse"),
+            "score": run["policy-2000"]["success_rate"],
+        }
+        pairs = [
+            "" if again[name] is None else f"{ours[name][row]:.{digits}f}, {again[name]:.{digits}f}"
+            for name, digits in defaults.DIGITS.items()
+        ]
+        assert [main_table.NAMES.get(row, row), *pairs] in table
+
+
 def test_the_main_table_has_the_presets_labels_and_says_when_an_interval_lacks_a_seed():
     for seed in (1, 2, 3):
         policies = {"policy-750": {"success_rate": 0.0}, "policy-2000": {"success_rate": seed / 5}}
