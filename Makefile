@@ -104,7 +104,8 @@ CHEETAH := --env cheetah-run --data-dir data/fixed-camera
 cheetah: check-device
 	@$(BIN)/python -c 'from segmentation.weights import download; download("without SAM, run: make quickstart")'
 	$(BIN)/python make_dataset.py $(CHEETAH) --laptop --camera-scale 0 --color-scale 0 --episode-length 1000 \
-	    --train-transitions 120000 --test-transitions 10000 --num-videos 64
+	    --train-transitions 120000 --test-transitions 10000 --num-videos 64 \
+	    --pushes 0 --action-noise 0.15 --noise-correlation 0.8
 	$(BIN)/python masklam.py $(CHEETAH) --runs-dir runs/fixed-camera --mask-source sam --laptop --capture-video \
 	    --idm-mask --latent-dim 1024 --probe-size 2400 --lam-updates 1800 --batch-size 64 --decoder-updates 8000 \
 	    --num-labels 20000 --policy-updates 9000 --eval-envs 10 $(UNTUNED) \

@@ -56,10 +56,14 @@ NEVER_KEPT = ("env", "seed", "renders")  # a command that resumes a dataset must
 # Train and test transitions of --starter. The method scripts label 128,000.
 STARTER = {"dcs": (450_000, 50_000), "dmw": (150_000, 15_000)}
 SOFTWARE_QUALITY = {"dcs": "smooth", "dmw": "draft"}  # of --starter, if no GPU renders
-# With noise the cheetah stumbles, and shows how to recover; correlated noise moves its joints farther. The walker
-# starts on the floor anyway, and noise lowers its clone's return.
-LAPTOP_NOISE: dict[str, Any] = {"action_noise": 0.0, "noise_correlation": 0.0}
-CHEETAH_NOISE: dict[str, Any] = {"action_noise": 0.15, "noise_correlation": 0.8}
+# What --laptop changes by task. A pushed cheetah shows how to recover from a tilt, which its clone needs. The others
+# begin by getting up, and short episodes put more of that among the labels.
+LAPTOP_BY_TASK: dict[str, dict[str, Any]] = {
+    "cheetah-run": {"pushes": 2.0},
+    "walker-run": {"episode_length": 100},
+    "hopper-hop": {"episode_length": 100},
+    "humanoid-walk": {"episode_length": 100},
+}
 CONTROL_SUITE_TRANSITIONS = 90_000
 # Meta-World renders three times as slowly, and its objects need the paper's 128 pixels.
 LAPTOP_DMW: dict[str, Any] = {"train_transitions": 24_000, "test_transitions": 4000, "shard_transitions": 2000}
@@ -118,6 +122,8 @@ class Args:
     """make nothing; only refuse a folder that was begun with other settings"""
     starter: bool = field(default=False, kw_only=True)
     """the paper's distractors in under 10 GB; a method script without a preset makes it on a machine with a GPU"""
+    pushes: float = field(default=0.0, kw_only=True)
+    """Control Suite: standard deviation, in rad/s, of random pushes that tilt the body in one of 50 steps"""
 
     def __post_init__(self) -> None:
         if self.starter and (self.quick or self.laptop):
@@ -128,6 +134,10 @@ class Args:
             raise UserError(f"--action-noise {self.action_noise} is not a standard deviation; give 0 or more")
         if not 0 <= self.noise_correlation < 1:
             raise UserError(f"--noise-correlation {self.noise_correlation}: give at least 0 and less than 1")
+        if not 0 <= self.pushes < math.inf:
+            raise UserError(f"--pushes {self.pushes} is not a standard deviation; give 0 or more")
+        if self.pushes and is_meta_world(self.env):
+            raise UserError(f"--pushes is for the Control Suite, and {self.env} is a task of Meta-World")
         if "both" in self.renders:
             object.__setattr__(self, "renders", ("clean", "distractor"))
         if not self.action_noise:  # whatever a preset says
@@ -136,7 +146,7 @@ class Args:
 
 def laptop_defaults(env: str) -> Args:
     """Those of --laptop, without LAPTOP_DMW."""
-    return replace(
+    shared = replace(
         defaults(env, quick=True),
         train_transitions=CONTROL_SUITE_TRANSITIONS,
         test_transitions=5000,
@@ -150,8 +160,8 @@ def laptop_defaults(env: str) -> Args:
         color_scale=Args.color_scale,
         quick=False,
         laptop=True,
-        **(CHEETAH_NOISE if env == "cheetah-run" else LAPTOP_NOISE),
     )
+    return replace(shared, **LAPTOP_BY_TASK.get(env, {}))
 
 
 def defaults(env: str, quick: bool, laptop: bool = False, starter: bool = False) -> Args:
@@ -197,7 +207,7 @@ def is_default(args: Args, name: str) -> bool:
 def keep_begun(args: Args) -> Args:
     """The arguments; but a dataset that the same preset has begun keeps the settings that they leave out."""
     meta = args.data_dir / args.env / "meta.json"
-    begun = {"action_noise": 0.0, "noise_correlation": 0.0} | (read_json(meta) if meta.exists() else {})
+    begun = {"action_noise": 0.0, "noise_correlation": 0.0, "pushes": 0.0} | (read_json(meta) if meta.exists() else {})
     if "train_transitions" not in begun or any(begun.get(name, False) != getattr(args, name) for name in DATA_PRESETS):
         return args
     differing = [name for name, value in settings_of(args).items() if begun.get(name, value) != value]
@@ -284,6 +294,7 @@ def make_player(args: Args, split: str) -> tuple[gymnasium.Env, Expert]:
         max_steps=args.episode_length,
         at_most=is_default(args, "num_videos"),
     )
+    env.pushes = args.pushes
     return env, load_expert(args.env, args.expert, args.expert_dir)
 
 
@@ -438,7 +449,7 @@ def main(args: Args) -> None:
     print(sizes)
 
     settings = settings_of(args) | {"action_dim": get_task(args.env).action_dim, "shards": shards, "clips": clips}
-    for name in ("action_noise", "noise_correlation", "seed", "laptop", "starter"):
+    for name in ("action_noise", "noise_correlation", "pushes", "seed", "laptop", "starter"):
         if not settings[name]:  # runs and tables compare meta.json, also with datasets from before these flags
             del settings[name]
     advice = f"Repeat them to go on, take another --data-dir, or delete {folder}."

@@ -30,7 +30,7 @@ from common.masks import resize, unpack_masks
 from common.missing_data import env_and_presets
 from common.run import Run, read_metrics
 from common.tasks import TASKS, is_meta_world
-from laptop_recipe import cloning
+from laptop_recipe import cloning, levelling
 
 
 @dataclass
@@ -145,6 +145,9 @@ def main(args: Args, default: Args | None = None) -> None:
         return
     evaluation.check(train_set, test_set, args)
     batches = partial(shuffled, fields=["frames", "action"], batch_size=args.batch_size, seed=args.seed, device=device)
+    idm_train_set, idm_test_set = train_set, test_set
+    if args.encoder == "patch":  # the other policies would train on the IDM's frames too
+        idm_train_set, idm_test_set = levelling.levelled_splits(args, run.dir, train_set, test_set)
 
     for count in run.budgets_left(args):
         torch.manual_seed(args.seed)
@@ -153,11 +156,12 @@ def main(args: Args, default: Args | None = None) -> None:
         idm.shift = args.idm_shift
         labelled = train_set.labelled(count, args.seed)
 
-        idm_batches = partial(labelled_batches, windows_of(train_set, idm), labelled, args, device, fields=idm.fields)
+        windows = windows_of(idm_train_set, idm)
+        idm_batches = partial(labelled_batches, windows, labelled, args, device, fields=idm.fields)
         fit(run, args, f"idm-{count}", idm, idm_batches, args.idm_censored_loss)
-        run.once(f"idm-{count}", partial(held_out_error, idm, train_set, test_set, args, device))
+        run.once(f"idm-{count}", partial(held_out_error, idm, train_set, idm_test_set, args, device))
 
-        relabelled = relabel(idm, train_set, labelled, device)
+        relabelled = relabel(idm, idm_train_set, labelled, device)
         if args.encoder == "patch":
             skeleton.laptop_stages().clone_actions(run, args, count, relabelled.rows["action"], train_set, test_set)
         else:

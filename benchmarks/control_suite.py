@@ -20,7 +20,7 @@ import pandas as pd
 import tyro
 
 from benchmarks import collect, scaling, ten_episodes
-from benchmarks.records import untuned
+from benchmarks.records import UNIFORM_POLICY, untuned
 from common import pictures
 from common.cli import UserError, read_json, start_script, write_json
 from common.system import cpu_count
@@ -44,7 +44,7 @@ SETUPS = {
     "humanoid-walk": Setup(20_000, 100, 2000),
 }
 LABELS = 4000
-POLICY = "--laptop --mask-source sam --find-floor --relabel-rounds 3"
+POLICY = f"--laptop --mask-source sam --find-floor --relabel-rounds 3 {UNIFORM_POLICY}"
 ROWS = {
     "MaskLAM": "masklam.py",
     "LAPO": "lapo.py",

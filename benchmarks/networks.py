@@ -5,7 +5,7 @@
 The record has the commands of the runs and controls. Their dataset is:
 
     python make_dataset.py --env cheetah-run --laptop --backgrounds davis --num-videos 4 --camera-scale 0.1 \
-        --color-scale 0.1 --action-noise 0 --expert laom --seed 3 --episode-length 250 --test-transitions 5000 \
+        --color-scale 0.1 --pushes 0 --expert laom --seed 3 --episode-length 250 --test-transitions 5000 \
         --train-transitions 120000
 
 LAOF and LAPO-Slots have --train-transitions 10000 --test-transitions 3000, since RAFT and DINOv2 are slow.

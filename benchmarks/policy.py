@@ -32,7 +32,7 @@ TUNING_TASKS = ("reach", "push")  # the policy was tuned on their datasets of be
 @dataclass
 class Args:
     tasks: tuple[str, ...] = (*DCS, *DMW, NOISY_CHEETAH)
-    """the paper's tasks; noisy-cheetah: cheetah-run with the action noise of make_dataset.py --laptop"""
+    """the paper's tasks; noisy-cheetah: cheetah-run with action noise"""
     actions: tuple[Literal["inferred", "true"], ...] = ("inferred",)
     """what the policy clones: actions decoded from MaskLAM's latent actions, or all true ones"""
     davis_dir: Path = Path("data/DAVIS")

@@ -14,16 +14,18 @@ from common.device import machine
 from common.installation import code_version
 from common.tasks import TASKS
 
+# What its policies had on all tasks of the Control Suite up to 0.40.0.
+UNIFORM_POLICY = "--no-level-frames --action-gain 1 --policy-scale 2"
 # What --laptop had in 0.29.1, by suite: in stages 1 and 2 of lapo.py and masklam.py, and in all policies.
 FORMER_LAM = {
     "dcs": "--latent-dim 1024 --probe-size 2400 --lam-updates 1800 --batch-size 64 --decoder-updates 8000",
     "dmw": "--latent-dim 512 --probe-size 1000 --lam-updates 2000 --decoder-updates 8000",
 }
-FORMER_POLICY = {"dcs": "--num-labels 20000 --policy-updates 9000 --eval-envs 10"}
+FORMER_POLICY = {"dcs": f"--num-labels 20000 --policy-updates 9000 --eval-envs 10 {UNIFORM_POLICY}"}
 # What --laptop had on both suites before it took each method's tuned settings.
 UNTUNED = {
     "lapo.py": "--lam-lr 0.003 --lam-weight-decay None --warp --max-offset 4",
-    "masklam.py": "--lam-lr 0.003 --lam-weight-decay None",
+    "masklam.py": "--lam-lr 0.003 --lam-weight-decay None --max-offset 4",
     "-m baselines.idm": "--idm-lr 0.002 --idm-weight-decay None --idm-shift 0 --no-idm-censored-loss",
 }
 

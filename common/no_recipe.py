@@ -35,6 +35,9 @@ class NoRecipe:
     Flags = PaperFlags
     Patches = record_columns = None
 
+    def __init__(self, edition: int = 1) -> None:
+        """The paper's flags are the same in all editions."""
+
     def preset(self, env: str, argv: Sequence[str] = ()) -> dict[str, Any]:
         raise UserError("--laptop needs the folder laptop_recipe; copy it too, or give --no-laptop")
 

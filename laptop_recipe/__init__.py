@@ -9,6 +9,7 @@ policy.py         its policy, and stages 2 and 3 with --decode-first
 cloning.py        the batches of these stages
 relabelling.py    the data of --relabel-rounds, which corrects the inferred actions
 foreground.py     the policy's input with --policy-mask
+levelling.py      --level-frames, which undoes the camera's roll
 blocks.py         the paper's building blocks, for callers that have none
 overrides.py      how a program's own subclasses and tables reach these networks
 edits.py          what a run says about its networks, and about edits that it does not use

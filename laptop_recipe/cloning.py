@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import itertools
+import math
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
@@ -16,7 +17,7 @@ from common import evaluation
 from common.cli import UserError
 from common.data import NO_LABELS, Batch, Batches, Dataset, ahead, open_split, random_rows
 from common.tasks import TASKS, is_meta_world
-from laptop_recipe.flags import policy_flags
+from laptop_recipe.flags import control_flags, policy_flags
 
 OFFSETS = (-3, -1, 0, 1, 2, 4)  # of the latent actions that the decoder sees: a torque shows in the steps after it
 NEARBY = (0, -8, -4, -2, -1, 1, 2, 4, 8)  # of the actions that --pretrain-encoder predicts from a frame
@@ -42,8 +43,13 @@ def check(args: Any, is_used: bool, switch: str) -> None:
         raise UserError(f"--relabel-rounds needs --pretrain-encoder and {switch}")
     if added.find_floor and not (is_used and args.policy_mask):
         raise UserError(f"--find-floor needs --policy-mask and {switch}")
+    control = control_flags(args)
+    if not 0 < control.action_gain < math.inf:
+        raise UserError(f"--action-gain {control.action_gain}: must be a positive number")
     if is_used or args.laptop:  # the preset sets the flags below
         return
+    if control.level_frames or control.action_gain != 1:
+        raise UserError(f"--level-frames and --action-gain need {switch}")
     if (args.clip_steps, args.policy_shift) != (CLIP_STEPS, 0):
         raise UserError(f"--clip-steps and --policy-shift need {switch}")
     if args.policy_mask or args.pretrain_encoder:

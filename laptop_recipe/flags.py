@@ -1,11 +1,12 @@
 """Our flags, which each script's Args inherits.
 
 Users' copies inherit them too, and may have any other name as a field. So a new setting becomes a field of a class that
-released copies do not inherit.
+released copies do not inherit: that of a new edition, see methods.Recipe.
 """
 
 from __future__ import annotations
 
+import functools
 from dataclasses import dataclass, field, fields, make_dataclass
 from typing import Any, ClassVar, Literal
 
@@ -56,6 +57,26 @@ class PolicyFlags:
 def policy_flags(args: Any) -> PolicyFlags:
     """The arguments if they inherit these flags, or else the defaults: a field of the same name is the user's own."""
     return args if isinstance(args, PolicyFlags) else PolicyFlags()
+
+
+@dataclass(kw_only=True)
+class ControlFlags:
+    """Options of the recipe's policy, from edition 2 of the scripts on."""
+
+    level_frames: bool = False
+    """with --decode-first: rotate each frame until the floor is horizontal, for the action decoder and the policy"""
+    action_gain: float = 1.0
+    """with --decode-first: factor on the policy's actions in rollouts, since regression shrinks them towards zero"""
+
+
+@functools.cache
+def with_control_flags(base: type) -> type:
+    return dataclass(type(base.__name__, (ControlFlags, base), {"__module__": __name__}))
+
+
+def control_flags(args: Any) -> ControlFlags:
+    """As `policy_flags`, for these flags."""
+    return args if isinstance(args, ControlFlags) else ControlFlags()
 
 
 def in_order(method_flags: str) -> type:

@@ -22,8 +22,13 @@ from laptop_recipe.part_motion import PartMotion
 
 
 class Recipe:
-    """What all methods and the baselines have."""
+    """What all methods and the baselines have.
 
+    edition: that of the script. A copy keeps its number, and so its flags and its preset. 2 added the settings by task.
+    """
+
+    edition = 1
+    Flags: type = flags.MethodFlags
     tables = presets.Preset()
     Patches = blocks.Patches
     HistoryPolicy = policy.HistoryPolicy
@@ -33,12 +38,18 @@ class Recipe:
     record_columns = staticmethod(probes.record_columns)
     action_error = staticmethod(policy.action_error)
 
+    def __init__(self, edition: int = 1) -> None:
+        self.edition = edition
+        if edition >= 2:
+            self.Flags = flags.with_control_flags(self.Flags)
+
     def preset(self, env: str, argv: Sequence[str] = ()) -> dict[str, Any]:
         """What --laptop changes on a task. argv: the words of the command, if there is one."""
         # The tuned values were found for the default IDM.
         has_keypoints = has_switch([*argv], "keypoint_flow")
         is_tuned = not (has_keypoints or has_switch([*argv], "part_motion"))
-        changes = (self.tables if is_tuned else replace(self.tables, tuned={})).merged(env)
+        tables = self.tables if is_tuned else replace(self.tables, tuned={}, tasks={})
+        changes = tables.merged(env, by_task=self.edition >= 2)
         if "weight_decay" in given_fields(argv) and "lam_weight_decay" not in self.tables.lam:
             changes.pop("lam_weight_decay", None)  # so that the given one also applies to stage 1
         return changes | (presets.KEYPOINTS if has_keypoints else {})

@@ -17,9 +17,9 @@ from common.data import Batch, Batches, Dataset, normalise, random_rows
 from common.device import get_device
 from common.networks import initialize, print_networks
 from common.run import Run
-from laptop_recipe import cloning, relabelling
+from laptop_recipe import cloning, levelling, relabelling
 from laptop_recipe.cloning import Latents
-from laptop_recipe.flags import policy_flags
+from laptop_recipe.flags import control_flags, policy_flags
 from laptop_recipe.foreground import Foreground, floor_colors
 from laptop_recipe.overrides import accepted, build, script_part, script_trunks
 
@@ -31,6 +31,8 @@ class HistoryPolicy(nn.Module):
 
     box: top, left, height and width of the part of a frame that it sees.
     """
+
+    gain = 1.0
 
     def __init__(
         self,
@@ -47,6 +49,9 @@ class HistoryPolicy(nn.Module):
         decoder = decoder or script_part(args, "ActionDecoder")
         self.box, self.history = box, args.history
         self.foreground = Foreground() if args.policy_mask else None
+        self.gain = control_flags(args).action_gain
+        if control_flags(args).level_frames:
+            self.floor = levelling.Floor()
         trunk = trunks[args.encoder](4 if self.foreground else 3, args.policy_scale)
         width, layers = 32 * args.policy_scale * (box[2] // 8) * (box[3] // 8), []
         if args.pretrain_encoder:
@@ -57,10 +62,13 @@ class HistoryPolicy(nn.Module):
 
     def encode(self, frames: Tensor) -> Tensor:
         """Clips, uint8 (B, F, H, W, 3), to codes (B, F, code_dim)."""
-        top, left, height, width = self.box
+        is_levelled = hasattr(self, "floor")
+        top, left, height, width = box = [0, 0, *frames.shape[2:4]] if is_levelled else self.box
         cropped = frames[:, :, top : top + height, left : left + width]
-        seen = self.foreground(frames, self.box) if self.foreground else normalise(cropped)
-        return self.encoder(seen.flatten(0, 1)).unflatten(0, frames.shape[:2])
+        seen = (self.foreground(frames, box) if self.foreground else normalise(cropped)).flatten(0, 1)
+        if is_levelled:  # only now, so that the masked outline keeps its subpixel position
+            seen = levelling.rotate(seen, self.floor(frames.flatten(0, 1)), self.box)
+        return self.encoder(seen).unflatten(0, frames.shape[:2])
 
     def head(self, codes: Tensor) -> Tensor:
         """Codes (B, F, code_dim) to the actions (B, F - history + 1, A) at all frames that have a history."""
@@ -72,7 +80,7 @@ class HistoryPolicy(nn.Module):
         return self.head(self.encode(frames))
 
     def act(self, frames: Tensor) -> Tensor:
-        return self(frames)[:, -1]
+        return self.gain * self(frames)[:, -1]
 
 
 def action_error(predicted: Tensor, action: Tensor, args: Any) -> Tensor:
@@ -118,7 +126,8 @@ class DecodeFirst:
         if budgets := run.budgets_left(args):
             infer = partial(encode, model, args=args)
             offset = getattr(model, "decoder_offset", 1)
-            latents, held_out = (Latents(infer, split, fields, get_device(args.device), offset) for split in splits)
+            seen = levelling.levelled_splits(args, run.dir, *splits)
+            latents, held_out = (Latents(infer, split, fields, get_device(args.device), offset) for split in seen)
             for count in budgets:
                 self.clone_actions(run, args, count, self.decode_videos(run, args, count, latents, held_out), *splits)
 
@@ -144,9 +153,11 @@ class DecodeFirst:
         policy = self.policy(args, run.result["region"]["box"], actions.shape[1])
         initialize(policy, self.init, device)
         print_networks(policy=policy)
+        if hasattr(policy, "floor"):
+            policy.floor.colors.copy_(levelling.find_floor(train_set).colors)
         if policy.foreground:
             train_set = policy.foreground.fit(train_set, run.dir / "segmenter.pt", args.policy_updates)
-            if policy_flags(args).find_floor:
+            if policy_flags(args).find_floor or (hasattr(policy, "floor") and policy.floor.colors.any()):
                 policy.foreground.scenery.copy_(floor_colors(train_set))
 
         args = replace(args, batch_size=args.policy_batch_size or args.batch_size)
@@ -169,6 +180,8 @@ class DecodeFirst:
         nearby = cloning.nearby_actions(train_set, actions)
         network = self.policy(args, policy.box, nearby.shape[1]).apply(self.init).to(device)
         network.foreground, network.encoder = policy.foreground, policy.encoder
+        if hasattr(policy, "floor"):
+            network.floor = policy.floor
         loss = self.loss(args, network, "frames")
 
         rounds = policy_flags(args).relabel_rounds

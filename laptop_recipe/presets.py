@@ -1,4 +1,4 @@
-"""What --laptop changes. A method's preset is LAPTOP, then its own table, then SUITES, then its tables by suite."""
+"""What --laptop changes. A method's preset is LAPTOP, then its own table, then SUITES and BY_TASK, then its others."""
 
 from __future__ import annotations
 
@@ -27,6 +27,12 @@ DMW: Table = {"history": 1, "clip_steps": 1, "policy_shift": 3, "policy_batch_si
 DMW |= {"policy_scale": 1, "policy_updates": 6000, "num_labels": (2000,), "decoder_updates": 4000}
 DMW |= {"eval_episodes": 50, "eval_steps": 200, "eval_envs": 2}
 SUITES = {"dcs": DCS, "dmw": DMW}
+# The humanoid's floor is translucent, so its frames cannot be levelled. make_dataset.py has the data's settings.
+BY_TASK: dict[str, Table] = {
+    "cheetah-run": {"level_frames": True},
+    "walker-run": {"level_frames": True, "action_gain": 2.0, "policy_scale": 1},
+    "hopper-hop": {"level_frames": True, "action_gain": 1.2},
+}
 
 
 @dataclass
@@ -36,22 +42,27 @@ class Preset:
     lam: Table = field(default_factory=dict)
     tuned: dict[str, Table] = field(default_factory=dict)  # by suite, the best point of reproduce.py grid
     suites: dict[str, Table] = field(default_factory=dict)
+    tasks: dict[str, Table] = field(default_factory=dict)
 
-    def merged(self, env: str) -> Table:
+    def merged(self, env: str, by_task: bool = False) -> Table:
         suite = TASKS[env].suite if env in TASKS else ""
-        return LAPTOP | self.lam | SUITES.get(suite, {}) | self.tuned.get(suite, {}) | self.suites.get(suite, {})
+        changes = LAPTOP | self.lam | SUITES.get(suite, {}) | self.tuned.get(suite, {})
+        if by_task:
+            changes |= BY_TASK.get(env, {}) | self.tasks.get(env, {})
+        return changes | self.suites.get(suite, {})
 
 
 WARP: Table = {"warp": True, "frame_codes": True, "predict_later": True, "max_offset": 4, "lam_size": 64}
 WARP |= {"idm_scale": 1, "fdm_scale": 1, "batch_size": 32, "lam_lr": 3e-3}
 WARP_UPDATES = {"dcs": {"lam_updates": 1600}, "dmw": {"lam_updates": 1200}}
+WARP_TASKS = {"walker-run": {"max_offset": 1}}  # it moves too far for the FDM to predict four steps
 KEYPOINTS = {"lam_lr": 0.01, "batch_size": 16, "lam_updates": 2000}  # if the command has --keypoint-flow too
 
-MASKLAM = Preset(WARP, suites=WARP_UPDATES)
+MASKLAM = Preset(WARP, suites=WARP_UPDATES, tasks=WARP_TASKS)
 MASKLAM.tuned["dcs"] = {"lam_lr": 0.001, "lam_weight_decay": 0.03}
 MASKLAM.tuned["dmw"] = {"lam_lr": 0.003, "lam_weight_decay": 1.0}
 
-LAPO = Preset(WARP, suites=WARP_UPDATES)  # its search also chose among networks of equal cost
+LAPO = Preset(WARP, suites=WARP_UPDATES, tasks=WARP_TASKS)  # its search also chose among networks of equal cost
 LAPO.tuned["dcs"] = {"lam_lr": 0.003, "lam_weight_decay": 0.1}
 LAPO.tuned["dmw"] = {"lam_lr": 0.003, "lam_weight_decay": 1.0, "warp": False, "max_offset": 1}
 

@@ -16,7 +16,7 @@ DATA_DIR, RUNS_DIR = Path("data/overnight"), Path("runs/overnight")
 DATA = "--laptop --seed 2"  # the recipe was tuned on test splits of seed 7
 CONTROL_SUITE = (
     "--num-videos 4 --camera-scale 0.1 --color-scale 0.1 --action-noise 0 --expert laom --train-transitions 50000 "
-    "--test-transitions 10000 --episode-length 1000"
+    "--test-transitions 10000 --episode-length 1000 --pushes 0"
 )
 META_WORLD = "--num-videos 0 --train-transitions 16000 --test-transitions 6400"
 SEGMENTER = ROOT / "pretrained" / "metaworld-segmenter.pt"

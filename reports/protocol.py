@@ -124,6 +124,8 @@ def row_runs(experiment: str, row: str, env: str, tried: list[tuple[float, float
     # LAOM-Labels trains on its labels, so its preset is tuned with as few as it has. LAPO-Slots only chooses a slot.
     if row in DCS_LAM_LABELS and env in DCS and (experiment, row) != ("grid", "LAOM-Labels"):
         flags += ["--lam-labels", str(DCS_LAM_LABELS[row])]
+    if (experiment, env) == ("grid", "walker-run") and tuned_as in FOLDERS.values():
+        flags += ["--max-offset", "4"]  # the grid tunes the whole suite, whose other tasks have this
     command = " ".join([script, *([MASKS] if experiment == "benchmark" else []), *flags])
     if script == CONTROLS:
         if experiment == "grid":

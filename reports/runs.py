@@ -33,6 +33,7 @@ MASK_FREE = ("lapo", "laom_labels", "lapo_slots")  # masks reach only their poli
 # By stage, the settings that came with a change of a preset, and their values in runs that are too old to have them.
 ADDED_TO_PRESETS: dict[str, dict[str, Any]] = {
     "lam": {"lam_weight_decay": None},
+    "policy": {"level_frames": False, "action_gain": 1.0},
     "idm": {"idm_shift": 0, "idm_censored_loss": False},
 }
 

@@ -125,6 +125,9 @@ def test_bytes_follow_from_the_arguments(data_dir, tmp_path):
         (DCS, ("--expert", "laom", "--expert-dir", ROOT), "has no walker-run-expert/checkpoint.pt, the laom expert"),
         (DCS, ("--action-noise", 0.2), r"action_noise was 0\.0, is 0\.2"),
         (DCS, ("--action-noise", -1), "is not a standard deviation"),
+        (DCS, ("--pushes", 1), r"pushes was 0\.0, is 1\.0"),
+        (DCS, ("--pushes", -1), "is not a standard deviation"),
+        (DMW, ("--pushes", 1), "is for the Control Suite"),
         (DCS, ("--noise-correlation", 1), "give at least 0 and less than 1"),
         (DCS, ("--noise-correlation", "nan"), "give at least 0 and less than 1"),
         (DCS, ("--camera-scale", 0.2), r"begun with other settings: camera_scale was 0\.0, is 0\.2"),
@@ -192,6 +195,31 @@ def test_noisy_actions_are_stored_as_executed(tmp_path):
     np.testing.assert_array_equal(replayed, episode["state"][1:])
 
 
+@pytest.mark.parametrize(("task", "pitch"), [("cheetah-run", 2), ("walker-run", 2), ("humanoid-walk", 4)])
+def test_pushes_tilt_the_body_in_one_of_50_steps(task, pitch, tmp_path):
+    env, _ = make_dataset.make_player(replace(arguments(tmp_path, task, "--pushes", 2), renders=()), "train")
+    env.reset(seed=0)
+    env._env.step = lambda action: SimpleNamespace(observation={"none": 0}, reward=0)  # only pushes change a velocity
+    velocities = [env.data.qvel.copy()]
+    for _ in range(5000):
+        env.step(np.zeros(env.action_space.shape))
+        velocities.append(env.data.qvel.copy())
+    changes = np.diff(velocities, axis=0)
+    pushes = changes[changes != 0]
+    assert np.flatnonzero(changes.any(0)).tolist() == [pitch]
+    assert len(pushes) == pytest.approx(100, abs=30) and pushes.std() == pytest.approx(2, rel=0.25)
+
+
+def test_pushes_follow_from_the_seed_and_leave_the_start_and_the_experts_actions():
+    plain, pushed = (make_env("cheetah-run", renders=(), max_steps=200) for _ in range(2))
+    pushed.pushes = 2.0
+    expert = load_expert("cheetah-run", "student")
+    without, first, again = (make_dataset.play(env, expert, seed=1) for env in (plain, pushed, pushed))
+    np.testing.assert_array_equal(first["state"], again["state"])
+    assert (first["state"][0] == without["state"][0]).all() and (first["state"][-1] != without["state"][-1]).all()
+    np.testing.assert_allclose(first["action"][:-1], expert(first["state"][:-1]), atol=1e-4)
+
+
 @pytest.mark.parametrize("correlation", [0.0, 0.8])
 def test_the_noise_has_its_deviation_and_correlation(tmp_path, monkeypatch, correlation):
     monkeypatch.setattr(make_dataset, "make_player", lambda *_: (make_env(DCS, renders=()), lambda _: np.zeros(6)))
@@ -212,8 +240,12 @@ def test_uncorrelated_noise_is_that_of_released_datasets():
 @pytest.mark.parametrize(
     ("noise", "recorded"),
     [
-        ({}, {"action_noise": 0.15, "noise_correlation": 0.8}),
-        ({"action_noise": 0.2, "noise_correlation": 0.0}, {"action_noise": 0.2}),  # the preset up to 0.9.1
+        ({}, {"pushes": 2.0}),
+        (
+            {"pushes": 0.0, "action_noise": 0.15, "noise_correlation": 0.8},
+            {"action_noise": 0.15, "noise_correlation": 0.8},
+        ),
+        ({"pushes": 0.0, "action_noise": 0.2}, {"action_noise": 0.2}),  # the preset up to 0.9.1
     ],
 )
 def test_a_laptop_cheetah_resumes_with_the_noise_that_it_began_with(tmp_path, monkeypatch, noise, recorded):
@@ -222,13 +254,14 @@ def test_a_laptop_cheetah_resumes_with_the_noise_that_it_began_with(tmp_path, mo
     args = replace(make_dataset.defaults("cheetah-run", False, laptop=True), data_dir=tmp_path, **sizes)
     make_dataset.main(replace(args, **noise))
     folder = tmp_path / "cheetah-run"
-    assert {name: value for name, value in read_json(folder / "meta.json").items() if "noise" in name} == recorded
+    meta = read_json(folder / "meta.json")
+    assert {name: meta[name] for name in meta if "noise" in name or name == "pushes"} == recorded
     before = contents(folder)
     (folder / "train" / "00000.h5").unlink()
     make_dataset.main(args)
     assert contents(folder) == before
     with pytest.raises(UserError, match=r"noise_correlation was 0\.[08], is 0\.5"):
-        make_dataset.main(replace(args, noise_correlation=0.5))
+        make_dataset.main(replace(args, action_noise=0.1, noise_correlation=0.5))
 
 
 @pytest.mark.slow

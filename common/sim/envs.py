@@ -32,6 +32,7 @@ from common.sim.rendering import MASK, Offscreen, describe_renderer, import_simu
 from common.tasks import Task, get_task
 
 MIN_CAMERA_HEIGHT = 0.05  # m above the floor
+PUSH_PROBABILITY = 0.02  # of each step
 ROBOT = "base"  # Meta-World's body at the root of the robot
 
 
@@ -144,6 +145,8 @@ class DistractingEnv(gymnasium.Env):
     clips: list[Clip]
     draft: bool = field(default=False, kw_only=True)
     antialias: bool = field(default=False, kw_only=True)
+    # Control Suite: the standard deviation, in rad/s, of random changes of the rate at which the body pitches.
+    pushes: float = field(default=0.0, kw_only=True)
 
     def __post_init__(self):
         self._distracting = "distractor" in self.renders
@@ -246,9 +249,15 @@ class DCSEnv(DistractingEnv):
 
     def _reset_physics(self, seed: np.random.SeedSequence) -> np.ndarray:
         self._env.task._random = np.random.RandomState(np.random.MT19937(seed))
+        self._push_rng = np.random.default_rng(seed.spawn(1)[0])
         return _flatten(self._env.reset().observation)
 
     def _step_physics(self, action: np.ndarray) -> tuple[np.ndarray, float, bool, dict]:
+        if self.pushes and self._push_rng.random() < PUSH_PROBABILITY:
+            is_planar = self.model.jnt_type[0] != mujoco.mjtJoint.mjJNT_FREE
+            pitch = self.data.joint("rooty").qvel if is_planar else self.data.qvel[4:5]
+            pitch += self._push_rng.normal(0, self.pushes)
+            self._env.physics.forward()
         time_step = self._env.step(action)
         return _flatten(time_step.observation), time_step.reward, False, {}
 

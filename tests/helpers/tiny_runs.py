@@ -31,7 +31,7 @@ BASELINES = {"baselines.bc": TINY_BASELINE, "baselines.idm": f"{TINY_BASELINE} -
 CLIPS = "--encoder patch --history 4 --crop --policy-batch-size 32"
 DECODE_FIRST = f"{CLIPS} --decode-first"
 MASKED = "--policy-mask --pretrain-encoder --censored-loss --clip-steps 1 --policy-shift 1"
-RELABELLED = f"{MASKED} --find-floor --relabel-rounds 2"
+RELABELLED = f"{MASKED} --find-floor --relabel-rounds 2 --level-frames --action-gain 1.5"
 SINGLE_FRAMES = "--history 1 --clip-steps 1 --policy-shift 1"
 MOTION = "--warp --frame-codes --predict-later --max-offset 4 --lam-size 16"
 

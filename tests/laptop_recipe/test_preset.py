@@ -70,12 +70,12 @@ def test_a_released_copy_keeps_its_defaults(script, released):
     assert (args.latent_dim, args.num_labels, args.decoder_updates) == (1024, (20_000,), 8000)
 
 
-@pytest.mark.parametrize("env", ["cheetah-run", "push", "robot"])
+@pytest.mark.parametrize("env", [*ENVS, "robot"])
 @pytest.mark.parametrize("script", ["lapo", "masklam"])
 def test_the_flags_of_the_former_preset_give_it(script, env, released):
     _, *words = with_former_preset(f"{script}.py --laptop", env).split()
     former = replace(released(script)["defaults"](env, False, True), compile=False)
-    added = vars(flags.PolicyFlags()) | {"lam_weight_decay": None}
+    added = vars(flags.PolicyFlags()) | vars(flags.ControlFlags()) | {"lam_weight_decay": None}
     assert vars(parsed(importlib.import_module(script), env, words)) == vars(former) | added
     assert all(each in (ROOT / "docs/upgrading.md").read_text() for each in (FORMER_LAM | UNTUNED).values())
 
@@ -85,7 +85,11 @@ def test_a_released_dataset_keeps_its_settings_unless_a_flag_asks_for_others(env
     former = make_dataset.settings_of(released("make_dataset")["defaults"](env, False, True))
     write_json(tmp_path / env / "meta.json", former)
     args = replace(make_dataset.defaults(env, False, True), data_dir=tmp_path, check=True)
-    assert make_dataset.settings_of(make_dataset.keep_begun(args)) == former != make_dataset.settings_of(args)
+    assert (
+        make_dataset.settings_of(make_dataset.keep_begun(args))
+        == former | {"pushes": 0}
+        != make_dataset.settings_of(args)
+    )
     monkeypatch.setattr("sys.argv", ["make_dataset.py", "--num-videos", "32"])
     with pytest.raises(UserError, match="num_videos was 64, is 32"):
         make_dataset.main(args)

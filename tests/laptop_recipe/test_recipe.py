@@ -58,7 +58,7 @@ def test_golden_losses(case, double_precision, monkeypatch):
 def test_copies_inherit_no_new_field():
     """It would take the place of a user's own field of that name."""
     assert [len(dataclasses.fields(each)) for each in (flags.RunFlags, flags.LaptopFlags)] == [13, 12]
-    assert len(dataclasses.fields(flags.PolicyFlags)) == 2
+    assert [len(dataclasses.fields(each)) for each in (flags.PolicyFlags, flags.ControlFlags)] == [2, 2]
 
 
 def test_an_edit_of_the_package_is_other_code(monkeypatch):

@@ -52,6 +52,7 @@ def workspace(released, tmp_path, monkeypatch):
     monkeypatch.setitem(lapo_slots.DCS, "gelu_mlp", False)
     for script in METHODS:
         monkeypatch.setattr(f"{script}.LAPTOP_TUNED", None)
+    monkeypatch.setattr("laptop_recipe.presets.BY_TASK", {})
     monkeypatch.setattr("baselines.idm.LAPTOP_TUNED", {"dcs": {}})
     for name in ("data", "raft.pth"):
         Path(name).symlink_to(released / name)
