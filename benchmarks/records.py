@@ -15,7 +15,7 @@ from common.installation import code_version
 from common.tasks import TASKS
 
 # What its policies had on all tasks of the Control Suite up to 0.40.0.
-UNIFORM_POLICY = "--no-level-frames --action-gain 1 --policy-scale 2"
+UNIFORM_POLICY = "--no-level-frames --action-gain 1"
 # What --laptop had in 0.29.1, by suite: in stages 1 and 2 of lapo.py and masklam.py, and in all policies.
 FORMER_LAM = {
     "dcs": "--latent-dim 1024 --probe-size 2400 --lam-updates 1800 --batch-size 64 --decoder-updates 8000",

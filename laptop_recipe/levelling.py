@@ -19,12 +19,14 @@ from tqdm import tqdm
 
 from common.data import Dataset
 from common.masks import unpack_masks
+from laptop_recipe import cloning
 from laptop_recipe.flags import control_flags
 from laptop_recipe.foreground import COLOR_BINS, color_bins, floor_colors
 
 MAX_SLOPE, SLOPES = 0.25, 26  # the lines that vote
 ROWS, COLUMNS = 64, 16  # of the floor's map in which they vote
 SURE_COLOR = 0.5  # a floor has at least one color with this value of `floor_colors`
+MARGIN = 8  # rows that are added to the policy's crop; its encoder needs a multiple of 8
 CHUNK = 128  # frames that are levelled at once
 
 
@@ -81,6 +83,15 @@ def find_floor(train_set: Dataset) -> Floor:
         return floor
     print(f"{train_set.folder} {cause}, so its frames are not levelled", flush=True)
     return floor
+
+
+def region(args: Any, train_set: Dataset) -> dict[str, list[int]]:
+    """The policy's crop. With levelling it is taller, so that it keeps the floor's edge and a tilted body."""
+    top, left, height, width = cloning.region(train_set, args.crop)["box"]
+    if control_flags(args).level_frames and height + MARGIN <= train_set.image_size:
+        height += MARGIN
+        top = min(max(top - MARGIN // 2, 0), train_set.image_size - height)
+    return {"box": [top, left, height, width]}
 
 
 def levelled(dataset: Dataset, floor: Floor, folder: Path) -> Dataset:

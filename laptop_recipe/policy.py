@@ -148,7 +148,7 @@ class DecodeFirst:
     ) -> None:
         """Stage 3: behavior cloning of `actions`, a row for each frame and NaN if none; then rollouts."""
         device = get_device(args.device)
-        run.once("region", lambda: cloning.region(train_set, args.crop))
+        run.once("region", lambda: levelling.region(args, train_set))
         torch.manual_seed(args.seed)
         policy = self.policy(args, run.result["region"]["box"], actions.shape[1])
         initialize(policy, self.init, device)

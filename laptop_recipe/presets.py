@@ -30,7 +30,7 @@ SUITES = {"dcs": DCS, "dmw": DMW}
 # The humanoid's floor is translucent, so its frames cannot be levelled. make_dataset.py has the data's settings.
 BY_TASK: dict[str, Table] = {
     "cheetah-run": {"level_frames": True},
-    "walker-run": {"level_frames": True, "action_gain": 2.0, "policy_scale": 1},
+    "walker-run": {"level_frames": True, "action_gain": 2.0},
     "hopper-hop": {"level_frames": True, "action_gain": 1.2},
 }
 

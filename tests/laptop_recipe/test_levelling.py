@@ -142,6 +142,17 @@ def test_the_decoder_and_the_policy_see_levelled_frames_and_stage_1_does_not(rol
     assert scenery[color_bins(torch.tensor([*FLOOR, 0], dtype=torch.uint8).view(torch.int32))] > 0.9
 
 
+@pytest.mark.parametrize(
+    ("top", "height", "taller"), [(17, 40, (13, 48)), (2, 40, (0, 48)), (8, 56, (0, 64)), (0, 64, (0, 64))]
+)
+def test_the_crop_of_levelled_frames_is_taller_and_inside_the_frame(top, height, taller):
+    args = masklam.defaults("cheetah-run", False, True)
+    with mock.patch.object(cloning, "region", return_value={"box": [top, 5, height, 56]}):
+        assert levelling.region(args, mock.Mock(image_size=64))["box"] == [taller[0], 5, taller[1], 56]
+        args.level_frames = False
+        assert levelling.region(args, mock.Mock(image_size=64))["box"] == [top, 5, height, 56]
+
+
 def test_the_supervised_idm_sees_levelled_frames(rolled, tmp_path):
     with (
         mock.patch.object(idm, "labelled_batches", wraps=idm.labelled_batches) as batches,
@@ -188,6 +199,6 @@ def test_a_copy_of_the_first_edition_keeps_its_flags_and_its_preset(tmp_path):
     checkout = old_versions.export("2b0861e", tmp_path)
     for script in METHODS:
         args = runpy.run_path(str(checkout / f"{script}.py"))["defaults"]("walker-run", False, True)
-        assert not vars(args).keys() & vars(flags.ControlFlags()).keys() and args.policy_scale == 2
+        assert not vars(args).keys() & vars(flags.ControlFlags()).keys()
         assert script not in ("lapo", "masklam") or args.max_offset == 4
     assert masklam.defaults("walker-run", False, True).max_offset == 1
