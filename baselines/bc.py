@@ -22,9 +22,12 @@ from common.missing_data import env_and_presets
 from common.run import Run, read_metrics
 from laptop_recipe import cloning
 
+LAPTOP_TUNED = {"humanoid-walk": {"action_gain": 2.0}}  # this helps behavior cloning, and not MaskLAM
+
 
 def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
-    return Args(**arguments.task_defaults(env, quick, laptop))
+    changes = arguments.task_defaults(env, quick, laptop)
+    return Args(**changes | (LAPTOP_TUNED.get(env, {}) if laptop else {}))
 
 
 def main(args: Args) -> None:
