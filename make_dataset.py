@@ -56,12 +56,12 @@ NEVER_KEPT = ("env", "seed", "renders")  # a command that resumes a dataset must
 # Train and test transitions of --starter. The method scripts label 128,000.
 STARTER = {"dcs": (450_000, 50_000), "dmw": (150_000, 15_000)}
 SOFTWARE_QUALITY = {"dcs": "smooth", "dmw": "draft"}  # of --starter, if no GPU renders
-# What --laptop changes by task. A pushed cheetah shows how to recover from a tilt, which its clone needs. The others
-# begin by getting up, and short episodes put more of that among the labels.
+# What --laptop changes by task. Pushes show how the expert recovers from a tilt, which its clone needs. All but the
+# cheetah begin by getting up, and short episodes put more of that among the labels.
 LAPTOP_BY_TASK: dict[str, dict[str, Any]] = {
     "cheetah-run": {"pushes": 2.0},
     "walker-run": {"episode_length": 100},
-    "hopper-hop": {"episode_length": 100},
+    "hopper-hop": {"episode_length": 150, "pushes": 1.0},
     "humanoid-walk": {"episode_length": 100},
 }
 CONTROL_SUITE_TRANSITIONS = 90_000

@@ -44,7 +44,7 @@ SETUPS = {
     "humanoid-walk": Setup(20_000, 100, 2000),
 }
 LABELS = 4000
-POLICY = f"--laptop --mask-source sam --find-floor --relabel-rounds 3 {UNIFORM_POLICY}"
+POLICY = "--laptop --mask-source sam --find-floor --relabel-rounds 3"
 ROWS = {
     "MaskLAM": "masklam.py",
     "LAPO": "lapo.py",
@@ -105,7 +105,8 @@ def command(task: str, row: str) -> str:
 
 
 def measure(args: Args, task: str, row: str) -> dict[str, Any]:
-    execute(args, task, row, untuned(command(task, row)), "--variant", row, "--runs-dir", args.runs_dir)
+    recorded = f"{untuned(command(task, row))} {UNIFORM_POLICY}"
+    execute(args, task, row, recorded, "--variant", row, "--runs-dir", args.runs_dir)
     (folder,) = args.runs_dir.glob(f"*/{task}/{row}/seed1")
     quality = read_json(args.data_dir / task / "sam.quality.json")
     return collect.describe(folder) | {"mask_iou": quality["test/distractor"]["iou"]}

@@ -55,7 +55,7 @@ class Preset:
 WARP: Table = {"warp": True, "frame_codes": True, "predict_later": True, "max_offset": 4, "lam_size": 64}
 WARP |= {"idm_scale": 1, "fdm_scale": 1, "batch_size": 32, "lam_lr": 3e-3}
 WARP_UPDATES = {"dcs": {"lam_updates": 1600}, "dmw": {"lam_updates": 1200}}
-WARP_TASKS = {"walker-run": {"max_offset": 1}}  # it moves too far for the FDM to predict four steps
+WARP_TASKS = {"walker-run": {"max_offset": 1}, "hopper-hop": {"max_offset": 2}}  # they move far in four steps
 KEYPOINTS = {"lam_lr": 0.01, "batch_size": 16, "lam_updates": 2000}  # if the command has --keypoint-flow too
 
 MASKLAM = Preset(WARP, suites=WARP_UPDATES, tasks=WARP_TASKS)

@@ -10,6 +10,7 @@ from pathlib import Path
 from common.cli import UserError, read_json
 from common.installation import python_command
 from common.tasks import is_meta_world
+from laptop_recipe.presets import WARP_TASKS
 from reports import overnight
 from reports.flags import CONTROLS, by_field, declared, value_of
 from reports.paper import DCS, DMW
@@ -124,8 +125,9 @@ def row_runs(experiment: str, row: str, env: str, tried: list[tuple[float, float
     # LAOM-Labels trains on its labels, so its preset is tuned with as few as it has. LAPO-Slots only chooses a slot.
     if row in DCS_LAM_LABELS and env in DCS and (experiment, row) != ("grid", "LAOM-Labels"):
         flags += ["--lam-labels", str(DCS_LAM_LABELS[row])]
-    if (experiment, env) == ("grid", "walker-run") and tuned_as in FOLDERS.values():
-        flags += ["--max-offset", "4"]  # the grid tunes the whole suite, whose other tasks have this
+    # The probe on branches reads k = 4. A copy of the first edition lacks --level-frames, and has this k already.
+    if env in WARP_TASKS and tuned_as in FOLDERS.values() and "level_frames" in declared(script):
+        flags += ["--max-offset", "4"]
     command = " ".join([script, *([MASKS] if experiment == "benchmark" else []), *flags])
     if script == CONTROLS:
         if experiment == "grid":

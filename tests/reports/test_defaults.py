@@ -1,11 +1,14 @@
 """reproduce.py defaults: the scripts' plain commands, and their table."""
 
+import functools
 import importlib
 import json
+import re
 import sys
 from pathlib import Path
 
 import pytest
+import tyro
 from checkout import ROOT
 
 import make_dataset
@@ -15,6 +18,7 @@ from common.cli import UserError, read_json, write_json
 from common.run import fixed_settings
 from common.tasks import TASKS
 from reports import defaults, recorded
+from reports.paper import DCS
 from reports.runs import read_runs
 
 
@@ -110,12 +114,23 @@ def test_the_record_takes_only_plain_commands_and_stands_beside_a_users_row(caps
     assert ours[1:] == [["push", "MaskLAM", "2,000", "1", "0.300", "0.100", "0.50"]]
 
 
-def test_the_recorded_runs_have_todays_defaults():
+@functools.cache
+def recorded_preset(module, env):
+    """Today's preset, and on the Control Suite the flags that docs/upgrading.md gives for that of 0.40.0."""
+    section = (ROOT / "docs/upgrading.md").read_text().partition("## The preset of 0.40.0")[2].partition("\n## ")[0]
+    data, cheetah, policy, offset = re.findall(r"`(--[^`]* [^`]*)`", section)
+    words = f"{policy} {offset}" if module.__name__ in ("lapo", "masklam") else policy
+    if module is make_dataset:
+        words = f"{data} {cheetah}" if env == "cheetah-run" else data
+    return tyro.cli(module.Args, default=module.defaults(env, False, True), args=words.split() * (env in DCS))
+
+
+def test_the_recorded_runs_have_the_settings_that_the_manual_gives():
     for run in read_json(defaults.RECORD)["runs"]:
         module = importlib.import_module(
             f"baselines.{run['script']}" if run["script"] in ("bc", "idm") else run["script"]
         )
-        today = json.loads(json.dumps(vars(module.defaults(run["env"], False, True)), default=str))
+        today = json.loads(json.dumps(vars(recorded_preset(module, run["env"])), default=str))
         finite = {
             flag: value
             for flag, value in run["defaults"].items()
@@ -124,9 +139,9 @@ def test_the_recorded_runs_have_todays_defaults():
         assert "policy-updates" in finite and finite == {flag: today[flag.replace("-", "_")] for flag in finite}
         flags = [*run["defaults"], *(setting.partition("=")[0] for setting in run["settings"])]  # of an ablation too
         given = {"env", "seed", "laptop", "mask_source"} | {flag.replace("-", "_") for flag in flags}
-        preset, bare = fixed_settings(module.defaults(run["env"], False, True)), vars(module.Args())
+        preset, bare = fixed_settings(recorded_preset(module, run["env"])), vars(module.Args())
         assert all(value == bare[name] for name, value in preset.items() if name not in given)  # added since the run
-        data = make_dataset.settings_of(make_dataset.defaults(run["env"], False, True))
+        data = make_dataset.settings_of(recorded_preset(make_dataset, run["env"]))
         stored = {name.removeprefix("data."): value for name, value in json.loads(run["data"]).items()}
         assert stored["train_transitions"] and all(data[name] == stored[name] for name in data.keys() & stored.keys())
 
