@@ -56,10 +56,11 @@ NEVER_KEPT = ("env", "seed", "renders")  # a command that resumes a dataset must
 # Train and test transitions of --starter. The method scripts label 128,000.
 STARTER = {"dcs": (450_000, 50_000), "dmw": (150_000, 15_000)}
 SOFTWARE_QUALITY = {"dcs": "smooth", "dmw": "draft"}  # of --starter, if no GPU renders
-# What --laptop changes by task. Pushes show how the expert recovers from a tilt, which its clone needs. All but the
-# cheetah begin by getting up, and short episodes put more of that among the labels.
+# Pushes show how the expert recovers from a tilt, which its clone needs. Action noise helps the cheetah less.
+LAPTOP_NOISE: dict[str, Any] = {"action_noise": 0.0, "noise_correlation": 0.0, "pushes": 0.0}
+CHEETAH_NOISE: dict[str, Any] = LAPTOP_NOISE | {"pushes": 2.0}
+# The other tasks begin by getting up, and short episodes put more of that among the labels.
 LAPTOP_BY_TASK: dict[str, dict[str, Any]] = {
-    "cheetah-run": {"pushes": 2.0},
     "walker-run": {"episode_length": 100},
     "hopper-hop": {"episode_length": 150, "pushes": 1.0},
     "humanoid-walk": {"episode_length": 100},
@@ -140,8 +141,6 @@ class Args:
             raise UserError(f"--pushes is for the Control Suite, and {self.env} is a task of Meta-World")
         if "both" in self.renders:
             object.__setattr__(self, "renders", ("clean", "distractor"))
-        if not self.action_noise:  # whatever a preset says
-            object.__setattr__(self, "noise_correlation", 0.0)
 
 
 def laptop_defaults(env: str) -> Args:
@@ -160,6 +159,7 @@ def laptop_defaults(env: str) -> Args:
         color_scale=Args.color_scale,
         quick=False,
         laptop=True,
+        **(CHEETAH_NOISE if env == "cheetah-run" else LAPTOP_NOISE),
     )
     return replace(shared, **LAPTOP_BY_TASK.get(env, {}))
 
@@ -241,6 +241,8 @@ def suit_renderer(args: Args) -> Args:
 def settings_of(args: Args) -> dict[str, Any]:
     """The arguments on which a dataset depends, as meta.json holds them."""
     settings = {name: value for name, value in asdict(args).items() if name not in ("data_dir", "workers", "check")}
+    if not args.action_noise:
+        settings["noise_correlation"] = 0.0
     return json.loads(json.dumps(settings, default=str))
 
 
@@ -412,6 +414,8 @@ def main(args: Args) -> None:
 
     convert_paths(args)
     args, folder = keep_begun(args), args.data_dir / args.env
+    if args.noise_correlation and not args.action_noise:
+        print("warning: --noise-correlation has no effect without --action-noise")
     if not (folder / "meta.json").exists() and any(folder.glob("*/*.h5")):
         raise UserError(
             f"{folder} holds files of an earlier version; take another --data-dir, or convert them: "

@@ -11,7 +11,7 @@ from common.tasks import is_meta_world
 from laptop_recipe import flags
 from laptop_recipe.methods import Recipe
 
-recipe = Recipe(edition=2)
+recipe = Recipe()
 
 
 @dataclass
@@ -49,7 +49,7 @@ class BaselineArgs:
 
 
 @dataclass
-class Args(flags.ControlFlags, flags.PolicyFlags, RunFlags, BaselineArgs):
+class Args(flags.PolicyFlags, RunFlags, BaselineArgs):
     encoder: Literal["impala", "strided", "patch"] = field(default="impala", kw_only=True)
     """impala: the paper's; strided: that of linear_lam.py, with its augmentation; patch: the methods' cheap networks,
     and their policy of --decode-first"""

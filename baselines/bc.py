@@ -8,26 +8,33 @@ Labels, network and rollouts are those of the method scripts with the same flags
 from __future__ import annotations
 
 import sys
+from dataclasses import dataclass
 from functools import partial
 
 import torch
 import tyro
 
 from baselines import arguments, skeleton
-from baselines.arguments import Args
 from baselines.supervised import Policy, fit, labelled_batches, open_labelled
 from common import evaluation, pictures
 from common.device import get_device
 from common.missing_data import env_and_presets
 from common.run import Run, read_metrics
-from laptop_recipe import cloning
+from laptop_recipe import cloning, flags, presets
 
 LAPTOP_TUNED = {"humanoid-walk": {"action_gain": 2.0}}  # this helps behavior cloning, and not MaskLAM
 
 
+@dataclass
+class Args(flags.ControlFlags, arguments.Args):
+    """The flags of both baselines."""
+
+
 def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     changes = arguments.task_defaults(env, quick, laptop)
-    return Args(**changes | (LAPTOP_TUNED.get(env, {}) if laptop else {}))
+    if laptop:
+        changes |= presets.BY_TASK.get(env, {}) | LAPTOP_TUNED.get(env, {})
+    return Args(**changes)
 
 
 def main(args: Args) -> None:

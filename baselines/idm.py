@@ -30,11 +30,11 @@ from common.masks import resize, unpack_masks
 from common.missing_data import env_and_presets
 from common.run import Run, read_metrics
 from common.tasks import TASKS, is_meta_world
-from laptop_recipe import cloning, levelling
+from laptop_recipe import cloning, flags, levelling, presets
 
 
 @dataclass
-class Args(arguments.Args):
+class Args(flags.ControlFlags, arguments.Args):
     idm_scale: int = 4
     """channel multiplier of the IDM's encoder"""
     idm_epochs: float = 2
@@ -77,6 +77,7 @@ def defaults(env: str, quick: bool, laptop: bool = False, argv: Sequence[str] = 
         changes |= {"idm_scale": 2, "idm_updates": 6000, "idm_lr": 2e-3, "probe_size": 640, "input_mask": True}
     if laptop and env in TASKS:  # for each label budget, the pixels of MaskLAM's stage 1, and more samples
         changes |= {"idm_updates": 1000 if dmw else 1800, "idm_size": 64} | LAPTOP_TUNED[TASKS[env].suite]
+        changes |= presets.BY_TASK.get(env, {})
         if "weight_decay" in given_fields(argv):  # it also applies to the IDM
             del changes["idm_weight_decay"]
     return Args(**changes)

@@ -171,8 +171,6 @@ MOVED = {
     "linear_lam:LATER": "lapo",
     "linear_lam:NEXT": "lapo",
     "linear_lam:ResidualBlock": "lapo",
-    "make_dataset:CHEETAH_NOISE": "compat.retired",
-    "make_dataset:LAPTOP_NOISE": "compat.retired",
     "make_dataset:CHEETAH_TRANSITIONS": "compat.retired",
     "make_dataset:LAPTOP_TRANSITIONS": "compat.retired",
     "make_dataset:other_defaults": "compat.retired",

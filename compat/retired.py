@@ -27,8 +27,6 @@ from make_masks import Args, find_prompts
 
 M_MMAP_THRESHOLD = -3
 LAPTOP_TRANSITIONS, CHEETAH_TRANSITIONS = 200_000, 400_000
-LAPTOP_NOISE = {"action_noise": 0.0, "noise_correlation": 0.0}
-CHEETAH_NOISE = {"action_noise": 0.15, "noise_correlation": 0.8}
 MACOS_OPEN_MAX = 10_240
 MOST_FILES = resource.getrlimit(resource.RLIMIT_NOFILE)[0]  # that may be open; mapped files do not count
 

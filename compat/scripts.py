@@ -13,7 +13,7 @@ from typing import Any
 from common.run.flags import RunFlags
 from compat import presets
 from laptop_recipe import flags
-from laptop_recipe.flags import LaptopFlags, PolicyFlags
+from laptop_recipe.flags import ControlFlags, LaptopFlags, PolicyFlags
 from laptop_recipe.methods import Recipe, reading_windows
 from laptop_recipe.policy import STAGES
 from laptop_recipe.presets import KEYPOINTS, WARP
@@ -66,8 +66,10 @@ def stage(script: ModuleType, name: str) -> Callable[..., Any]:
 
 
 def method_args(script: ModuleType) -> type:
-    """The former base class of a script's Args, which had all flags but those of three other bases."""
-    others = {each.name for base in (RunFlags, LaptopFlags, PolicyFlags) for each in dataclasses.fields(base)}
+    """The former base class of a script's Args, which had all flags that its other bases lacked."""
+    others = {
+        each.name for base in (RunFlags, LaptopFlags, PolicyFlags, ControlFlags) for each in dataclasses.fields(base)
+    }
     own = {each.name: each for each in dataclasses.fields(script.Args) if each.name not in others}
 
     def check(self: Any) -> None:
@@ -75,7 +77,7 @@ def method_args(script: ModuleType) -> type:
         vars(self).update({name: getattr(checked, name) for name in own})
 
     fields = [(name, f.type, dataclasses.field(default=f.default, kw_only=f.kw_only)) for name, f in own.items()]
-    result = dataclasses.make_dataclass("MethodArgs", fields, namespace={"__post_init__": check})
+    result = dataclasses.make_dataclass("MethodArgs", fields, bases=(ControlFlags,), namespace={"__post_init__": check})
     result.__module__ = script.__name__
     return result
 
@@ -106,7 +108,11 @@ def edited_preset(self: Recipe, env: str, argv: Sequence[str] = ()) -> dict[str,
     edited = presets.SHARED | vars(flags) | script_tables(self) | vars(self)
     after = merge(vars(flags).get("preset", presets.preset), edited)
     kept = {name: value for name, value in plain_preset(self, env, argv).items() if name in after or name not in before}
-    return kept | {name: value for name, value in after.items() if (name, value) not in before.items()}
+    # A program may have chosen the released value, where today's preset has another for the task.
+    chosen = {*getattr(edited["LAPTOP_LAM"], "assigned", ()), *edited["LAPTOP_SUITES"].get("dcs", ())} & {"max_offset"}
+    return kept | {
+        name: value for name, value in after.items() if (name, value) not in before.items() or name in chosen
+    }
 
 
 Recipe.preset = edited_preset  # type: ignore[method-assign]

@@ -85,10 +85,25 @@ def find_floor(train_set: Dataset) -> Floor:
     return floor
 
 
+def is_levelled(args: Any, train_set: Dataset) -> bool:
+    return control_flags(args).level_frames and bool(find_floor(train_set).colors.any())
+
+
+def give_floor(policy: nn.Module, args: Any, train_set: Dataset) -> bool:
+    """Tells a policy the floor's colors. Returns whether it levels its frames."""
+    if not hasattr(policy, "floor_finder"):
+        if control_flags(args).level_frames or control_flags(args).action_gain != 1:
+            print(f"warning: your {type(policy).__name__} ignores --level-frames and --action-gain", flush=True)
+        return False
+    if is_levelled(args, train_set):
+        policy.get_buffer("floor_finder.colors").copy_(find_floor(train_set).colors)
+    return is_levelled(args, train_set)
+
+
 def region(args: Any, train_set: Dataset) -> dict[str, list[int]]:
     """The policy's crop. With levelling it is taller, so that it keeps the floor's edge and a tilted body."""
     top, left, height, width = cloning.region(train_set, args.crop)["box"]
-    if control_flags(args).level_frames and height + MARGIN <= train_set.image_size:
+    if is_levelled(args, train_set) and height + MARGIN <= train_set.image_size:
         height += MARGIN
         top = min(max(top - MARGIN // 2, 0), train_set.image_size - height)
     return {"box": [top, left, height, width]}
@@ -96,8 +111,6 @@ def region(args: Any, train_set: Dataset) -> dict[str, list[int]]:
 
 def levelled(dataset: Dataset, floor: Floor, folder: Path) -> Dataset:
     """The split with levelled frames and masks. The frames lie in a nameless file in `folder` while it is in use."""
-    if not floor.colors.any():
-        return dataset
     count, size = int(dataset.shard_start[-1]), dataset.image_size
     masks = np.empty((count, size * size // 8), np.uint8)
     with tempfile.TemporaryFile(dir=folder) as file:
@@ -122,6 +135,6 @@ def levelled(dataset: Dataset, floor: Floor, folder: Path) -> Dataset:
 
 def levelled_splits(args: Any, folder: Path, *splits: Dataset) -> list[Dataset]:
     """The splits from which actions are inferred: with --level-frames, levelled by the floor of the first."""
-    if not control_flags(args).level_frames:
+    if not is_levelled(args, splits[0]):
         return [*splits]
     return [levelled(split, find_floor(splits[0]), folder) for split in splits]

@@ -32,8 +32,6 @@ class HistoryPolicy(nn.Module):
     box: top, left, height and width of the part of a frame that it sees.
     """
 
-    gain = 1.0
-
     def __init__(
         self,
         args: Any,
@@ -49,9 +47,8 @@ class HistoryPolicy(nn.Module):
         decoder = decoder or script_part(args, "ActionDecoder")
         self.box, self.history = box, args.history
         self.foreground = Foreground() if args.policy_mask else None
-        self.gain = control_flags(args).action_gain
-        if control_flags(args).level_frames:
-            self.floor = levelling.Floor()
+        self.rollout_gain = control_flags(args).action_gain
+        self.floor_finder = levelling.Floor() if control_flags(args).level_frames else None
         trunk = trunks[args.encoder](4 if self.foreground else 3, args.policy_scale)
         width, layers = 32 * args.policy_scale * (box[2] // 8) * (box[3] // 8), []
         if args.pretrain_encoder:
@@ -62,12 +59,12 @@ class HistoryPolicy(nn.Module):
 
     def encode(self, frames: Tensor) -> Tensor:
         """Clips, uint8 (B, F, H, W, 3), to codes (B, F, code_dim)."""
-        is_levelled = hasattr(self, "floor")
-        top, left, height, width = box = [0, 0, *frames.shape[2:4]] if is_levelled else self.box
+        floor = getattr(self, "floor_finder", None)  # a subclass may have a constructor of its own
+        top, left, height, width = box = [0, 0, *frames.shape[2:4]] if floor else self.box
         cropped = frames[:, :, top : top + height, left : left + width]
         seen = (self.foreground(frames, box) if self.foreground else normalise(cropped)).flatten(0, 1)
-        if is_levelled:  # only now, so that the masked outline keeps its subpixel position
-            seen = levelling.rotate(seen, self.floor(frames.flatten(0, 1)), self.box)
+        if floor:  # only now, so that the masked outline keeps its subpixel position
+            seen = levelling.rotate(seen, floor(frames.flatten(0, 1)), self.box)
         return self.encoder(seen).unflatten(0, frames.shape[:2])
 
     def head(self, codes: Tensor) -> Tensor:
@@ -80,7 +77,7 @@ class HistoryPolicy(nn.Module):
         return self.head(self.encode(frames))
 
     def act(self, frames: Tensor) -> Tensor:
-        return self.gain * self(frames)[:, -1]
+        return getattr(self, "rollout_gain", 1.0) * self(frames)[:, -1]
 
 
 def action_error(predicted: Tensor, action: Tensor, args: Any) -> Tensor:
@@ -153,11 +150,10 @@ class DecodeFirst:
         policy = self.policy(args, run.result["region"]["box"], actions.shape[1])
         initialize(policy, self.init, device)
         print_networks(policy=policy)
-        if hasattr(policy, "floor"):
-            policy.floor.colors.copy_(levelling.find_floor(train_set).colors)
+        has_floor = levelling.give_floor(policy, args, train_set)
         if policy.foreground:
             train_set = policy.foreground.fit(train_set, run.dir / "segmenter.pt", args.policy_updates)
-            if policy_flags(args).find_floor or (hasattr(policy, "floor") and policy.floor.colors.any()):
+            if policy_flags(args).find_floor or has_floor:
                 policy.foreground.scenery.copy_(floor_colors(train_set))
 
         args = replace(args, batch_size=args.policy_batch_size or args.batch_size)
@@ -180,8 +176,7 @@ class DecodeFirst:
         nearby = cloning.nearby_actions(train_set, actions)
         network = self.policy(args, policy.box, nearby.shape[1]).apply(self.init).to(device)
         network.foreground, network.encoder = policy.foreground, policy.encoder
-        if hasattr(policy, "floor"):
-            network.floor = policy.floor
+        network.floor_finder = getattr(policy, "floor_finder", None)
         loss = self.loss(args, network, "frames")
 
         rounds = policy_flags(args).relabel_rounds

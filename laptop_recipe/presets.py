@@ -9,6 +9,7 @@ from typing import Any
 from common.tasks import TASKS
 
 Table = dict[str, Any]
+USUAL_OFFSET = 4  # of LAPO and MaskLAM
 
 LAPTOP: Table = {"encoder": "patch", "decode_first": True, "history": 8, "cpu_bfloat16": True}
 LAPTOP |= {"batch_size": 64, "lam_updates": 3000, "lam_lr": 2e-3, "decoder_updates": 8000, "num_labels": (20_000,)}
@@ -48,12 +49,14 @@ class Preset:
         suite = TASKS[env].suite if env in TASKS else ""
         changes = LAPTOP | self.lam | SUITES.get(suite, {}) | self.tuned.get(suite, {})
         if by_task:
-            changes |= BY_TASK.get(env, {}) | self.tasks.get(env, {})
+            changes |= BY_TASK.get(env, {})
+        if by_task and changes.get("max_offset") == USUAL_OFFSET:  # else a program has chosen its own
+            changes |= self.tasks.get(env, {})
         return changes | self.suites.get(suite, {})
 
 
-WARP: Table = {"warp": True, "frame_codes": True, "predict_later": True, "max_offset": 4, "lam_size": 64}
-WARP |= {"idm_scale": 1, "fdm_scale": 1, "batch_size": 32, "lam_lr": 3e-3}
+WARP: Table = {"warp": True, "frame_codes": True, "predict_later": True, "max_offset": USUAL_OFFSET}
+WARP |= {"lam_size": 64, "idm_scale": 1, "fdm_scale": 1, "batch_size": 32, "lam_lr": 3e-3}
 WARP_UPDATES = {"dcs": {"lam_updates": 1600}, "dmw": {"lam_updates": 1200}}
 WARP_TASKS = {"walker-run": {"max_offset": 1}, "hopper-hop": {"max_offset": 2}}  # they move far in four steps
 KEYPOINTS = {"lam_lr": 0.01, "batch_size": 16, "lam_updates": 2000}  # if the command has --keypoint-flow too

@@ -55,7 +55,10 @@ def asked_for(result: dict[str, Any], script: Path, names: set[str]) -> bool:
 
 def find_begun(folder: Path, script: Path, settings: dict[str, Any], defaults: dict[str, Any]) -> Path:
     """The folder of a run without --variant: `folder`, unless an earlier release began the run under another name."""
-    if not (folder / "args.json").exists():
+    # A flag that has become a default no longer shows in the name, so `folder` may hold a run with the former default.
+    stored = read_json(folder / "args.json") if (folder / "args.json").exists() else {}
+    given = given_fields(sys.argv[1:]) & stored.keys() & settings.keys()
+    if not stored or any(stored[name] != json.loads(json.dumps(settings[name], default=str)) for name in given):
         for other in sorted(folder.parents[1].glob(f"*/{folder.name}")):
             if (result := earlier_result(other, script, settings, defaults)) and not result["args"]["variant"]:
                 if asked_for(result, script, {name for name in defaults if settings[name] != defaults[name]}):

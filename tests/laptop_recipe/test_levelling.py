@@ -145,12 +145,15 @@ def test_the_decoder_and_the_policy_see_levelled_frames_and_stage_1_does_not(rol
 @pytest.mark.parametrize(
     ("top", "height", "taller"), [(17, 40, (13, 48)), (2, 40, (0, 48)), (8, 56, (0, 64)), (0, 64, (0, 64))]
 )
-def test_the_crop_of_levelled_frames_is_taller_and_inside_the_frame(top, height, taller):
+def test_the_crop_of_levelled_frames_is_taller_and_inside_the_frame(rolled, top, height, taller):
     args = masklam.defaults("cheetah-run", False, True)
+    moving, fixed = (Dataset(rolled, "planted", "train") for _ in range(2))
+    fixed.meta["camera_scale"] = 0.0
     with mock.patch.object(cloning, "region", return_value={"box": [top, 5, height, 56]}):
-        assert levelling.region(args, mock.Mock(image_size=64))["box"] == [taller[0], 5, taller[1], 56]
+        assert levelling.region(args, moving)["box"] == [taller[0], 5, taller[1], 56]
+        assert levelling.region(args, fixed)["box"] == [top, 5, height, 56]
         args.level_frames = False
-        assert levelling.region(args, mock.Mock(image_size=64))["box"] == [top, 5, height, 56]
+        assert levelling.region(args, moving)["box"] == [top, 5, height, 56]
 
 
 def test_the_supervised_idm_sees_levelled_frames(rolled, tmp_path):
@@ -197,8 +200,33 @@ def test_all_methods_and_the_supervised_idm_get_the_same_policy(task):
 
 def test_a_copy_of_the_first_edition_keeps_its_flags_and_its_preset(tmp_path):
     checkout = old_versions.export("2b0861e", tmp_path)
-    for script in METHODS:
+    for script in (*METHODS, "baselines/bc", "baselines/idm"):
         args = runpy.run_path(str(checkout / f"{script}.py"))["defaults"]("walker-run", False, True)
         assert not vars(args).keys() & vars(flags.ControlFlags()).keys()
         assert script not in ("lapo", "masklam") or args.max_offset == 4
     assert masklam.defaults("walker-run", False, True).max_offset == 1
+
+
+@pytest.mark.parametrize(("table", "offset"), [("today", 3), ("LAPTOP_LAM", 4), ("LAPTOP_SUITES", 4)])
+def test_a_programs_offset_overrules_that_of_the_task(table, offset):
+    edited = masklam.recipe.tables.lam if table == "today" else getattr(masklam, table)
+    with mock.patch.dict(edited.get("dcs", edited), max_offset=offset):
+        assert masklam.defaults("walker-run", False, True).max_offset == offset
+    assert masklam.defaults("walker-run", False, True).max_offset == 1
+
+
+def test_a_subclass_of_the_policy_may_have_a_gain_and_a_floor_of_its_own():
+    class Policy(masklam.HistoryPolicy):
+        def __init__(self, *arguments):
+            super().__init__(*arguments)
+            self.gain, self.floor = torch.nn.Parameter(torch.zeros(())), 0.1
+
+    policy = Policy(masklam.defaults("push", False, True), [0, 0, 16, 16], 4).eval()
+    assert policy.act(torch.zeros(2, 1, 16, 16, 3, dtype=torch.uint8)).any()
+
+
+def test_a_policy_that_lacks_both_options_gets_a_warning(rolled, capsys):
+    dataset = Dataset(rolled, "planted", "train")
+    for task, lines in (("push", 0), ("walker-run", 1)):
+        assert not levelling.give_floor(torch.nn.Identity(), masklam.defaults(task, False, True), dataset)
+        assert capsys.readouterr().out.count("warning: your Identity ignores --level-frames") == lines
