@@ -4,6 +4,7 @@
     python reproduce.py main-table --env cheetah-run --jobs 4        # runs four at a time, one per GPU
     python reproduce.py all --slurm partition=gpu time=48:00:00      # submits them as job arrays
     python reproduce.py defaults --laptop                            # runs every script's preset, with policies
+    python reproduce.py suites --laptop                              # runs three of them on all fourteen tasks
     python reproduce.py claims --laptop                              # tests the paper's claims with those presets
     python reproduce.py benchmark --laptop                           # runs our benchmark, with both probes
     python reproduce.py all --laptop                                 # runs the paper's at a laptop's size
@@ -37,7 +38,7 @@ from common.installation import python_command, require_extra
 from common.missing_data import FALLBACK, data_dir_of, is_chosen, is_users, preset_of
 from common.system import cpu_count
 from common.tasks import TASKS
-from reports import default_claims, defaults, overnight, protocol, protocol_results, recorded
+from reports import default_claims, defaults, overnight, protocol, protocol_results, recorded, suites
 from reports.flags import DATA_SCRIPTS, SOURCES, by_field, check_flags, flags_for, value_of
 from reports.jobs import Step, check_gpus, job_limits, run_plan
 from reports.jobs import run_here as run_here
@@ -50,7 +51,7 @@ from reports.slurm import MAX_ARRAY_SIZE, submit_plan
 from reports.slurm import submit as submit
 from reports.summary import summary
 
-ON_PRESETS = ("defaults", "claims")  # these have the datasets and folders of a script's plain command
+ON_PRESETS = ("defaults", "suites", "claims")  # these have the datasets and folders of a script's plain command
 OUR_EXPERIMENTS = (*protocol.EXPERIMENTS, *ON_PRESETS)
 
 
@@ -69,18 +70,20 @@ class Args:
             "benchmark",
             "grid",
             "defaults",
+            "suites",
             "claims",
         ]
     ]
     """clean: the main table without distractors; all: each of the paper's; benchmark: ours, which grid tunes;
-    defaults: each script with --mask-source sam --laptop alone, in the scripts' own folders; claims: the paper's
-    claims, tested with those runs and datasets"""
+    defaults: each script with --mask-source sam --laptop alone, in the scripts' own folders; suites: the same
+    for MaskLAM, LAPO and BC on all fourteen tasks; claims: the paper's claims, tested with those runs and datasets"""
     env: list[str] = field(default_factory=list)
     """tasks; none: those of the paper's experiment"""
     methods: list[str] = field(default_factory=list)
     """rows such as LAPO MaskLAM@SAM-distilled BC IDM, or your own scripts; not for the sweeps and ablations"""
     seeds: int | None = None
-    """seeds 1 to this one; None: 3, but with --laptop only on some tasks of main-table and benchmark, and else 1"""
+    """seeds 1 to this one; None: 3, but with --laptop only on some tasks of main-table, benchmark and suites,
+    and else 1"""
     quick: bool = False
     """small networks, short schedules and little data, for a CPU"""
     backgrounds: str = "davis"
@@ -149,8 +152,10 @@ def planned_runs(args: Args) -> list[tuple[str, str, int]]:
         return protocol.planned_runs(args.experiment, args.env, args.methods, args.seeds)
     seeds = range(1, 1 + (SEEDS if args.seeds is None else args.seeds))
     if args.experiment == "defaults":
-        runs = [" ".join([defaults.script_of(row), *defaults.MASKS]) for row in args.methods or defaults.ROWS]
+        runs = map(defaults.command_of, args.methods or defaults.ROWS)
         return list(itertools.product(args.env or defaults.ENVS, runs, seeds))
+    if args.experiment == "suites":
+        return suites.planned_runs(args.env or suites.ENVS, args.methods or suites.ROWS, args.seeds)
     if args.methods and args.experiment not in ("main-table", "clean", "label-budget"):
         raise UserError(f"--methods is for main-table, clean and label-budget; {args.experiment} has its own")
     if args.experiment == "claims":
@@ -400,6 +405,9 @@ def print_table(args: Args) -> None:
         return
     if args.experiment == "defaults":
         print(f"\n{defaults.summary(args.runs_dir, args.env or defaults.ENVS)}")
+        return
+    if args.experiment == "suites":
+        print(f"\n{suites.summary(args.runs_dir, args.env or suites.ENVS, args.methods or suites.ROWS)}")
         return
     if args.experiment == "claims":
         print(f"\n{default_claims.summary(args.runs_dir, args.env or default_claims.ENVS)}")

@@ -1,4 +1,4 @@
-"""Adds the finished runs of reproduce.py defaults and claims to their record, and prints the manual's tables.
+"""Adds the finished runs of reproduce.py defaults, suites and claims to their record, and prints the manual's tables.
 
 python -m benchmarks.main_table --figure docs/main-table.png
 """
@@ -18,13 +18,12 @@ from matplotlib.axes import Axes
 from common import pictures
 from common.cli import UserError, start_script
 from common.intervals import mean_interval
-from reports import claims, default_claims, defaults, recorded
+from reports import claims, default_claims, defaults, recorded, suites
 from reports.averages import paper_numbers
-from reports.overnight import suite_of
+from reports.defaults import NAMES
 from reports.paper import SEEDS
 from reports.runs import read_runs, run_folders
 
-NAMES = {"BC": "behavior cloning", "IDM": "supervised IDM"}
 COLORS = {"MaskLAM": "C0", "BC": "0.85", "IDM": "0.85"}
 AXES = {"score": "score (higher is better)", "nmse": "NMSE (lower is better)"}
 
@@ -41,13 +40,20 @@ class Args:
     """where to draw the table"""
 
 
-def cells_of(runs: pd.DataFrame) -> pd.DataFrame:
+def cells_of(runs: pd.DataFrame, envs: Sequence[str] = defaults.ENVS) -> pd.DataFrame:
     """The policies of the plain commands, from the rows of `read_runs` or of a record."""
-    cells = defaults.policies(runs, defaults.ENVS)
-    if cells.empty:
-        return cells
-    has_usual_labels = cells.labels == cells.env.map(suite_of).map(defaults.LABELS)
-    return cells[cells.method.isin(defaults.ROWS) & has_usual_labels]
+    cells = defaults.with_usual_labels(defaults.policies(with_one_preset(runs), [*envs]))
+    return cells[cells.method.isin(defaults.ROWS)] if len(cells) else cells
+
+
+def with_one_preset(runs: pd.DataFrame) -> pd.DataFrame:
+    """Of a task that has runs with an earlier preset, only those, so that no column or claim mixes two presets.
+
+    Once all of a task's runs have been repeated with today's preset, delete the earlier ones from the record.
+    """
+    is_earlier = runs.notes.map(lambda notes: defaults.EARLIER in notes)
+    runs = runs[is_earlier | ~runs.env.isin(runs.env[is_earlier])]
+    return runs.assign(notes=[[note for note in notes if note != defaults.EARLIER] for notes in runs.notes])
 
 
 def tasks_of(cells: pd.DataFrame) -> list[str]:
@@ -63,7 +69,7 @@ def paper_text(cells: pd.DataFrame, env: str, metric: str, row: str = "MaskLAM")
     if metric not in AXES:
         return ""
     paper = paper_numbers(metric, cells[cells.env == env])
-    name = "MaskLAM@SAM" if row == "MaskLAM" else row
+    name = defaults.PAPER_NAMES.get(row, row)
     return defaults.cell(paper["mean"][paper.method == f"{name}, paper"], defaults.DIGITS[metric])
 
 
@@ -130,7 +136,9 @@ def without_clips(data: str) -> str:
 
 def add_runs(args: Args) -> None:
     runs = defaults.with_earlier_presets(read_runs(args.runs_dir))
-    plain = runs[runs.folder.isin([*cells_of(runs).get("folder", []), *default_claims.planned(runs).folder])]
+    runs = runs[runs.notes.map({defaults.EARLIER}.isdisjoint)]
+    cells = cells_of(runs, suites.ENVS)
+    plain = runs[runs.folder.isin([*cells.get("folder", []), *default_claims.planned(runs).folder])]
     if plain.empty:
         raise UserError(f"{args.runs_dir} has no finished run of reproduce.py defaults --laptop, or of claims")
     plain = plain.assign(data=plain.data.map(without_clips))
@@ -147,7 +155,10 @@ def main(args: Args) -> None:
         print(*(table(cells, [metric]) for metric in ("score", "nmse", "action_nmse")), sep="\n\n", end="\n\n")
         if args.figure:
             draw(cells, args.figure)
-    print(claims.markdown(runs, is_short=True, claims=default_claims.claims_on(default_claims.ENVS)))
+    if len(cells := suites.recorded_cells(runs)):
+        print(suites.table(cells), suites.table(cells, only_means=True), sep="\n\n", end="\n\n")
+    tested = default_claims.claims_on(default_claims.ENVS)
+    print(claims.markdown(with_one_preset(runs), is_short=True, claims=tested))
 
 
 if __name__ == "__main__":

@@ -14,6 +14,7 @@ from common.intervals import mean_interval
 from common.run import fixed_settings
 from common.tasks import TASKS, is_meta_world
 from reports import recorded
+from reports.overnight import suite_of
 from reports.page import escape_markdown, escape_table
 from reports.runs import DISTILLED, defaults_of, in_order, read_runs, unfold, with_labels
 
@@ -28,6 +29,8 @@ ROWS = {
     "BC": "baselines.bc",
     "IDM": "baselines.idm",
 }
+NAMES = {"BC": "behavior cloning", "IDM": "supervised IDM"}
+PAPER_NAMES = {"MaskLAM": "MaskLAM@SAM"}
 LABELS = {"dcs": 4000, "dmw": 2000}  # those of --laptop
 GIGABYTES = 1.6  # of the largest dataset, with its masks
 MASKS = ["--mask-source", "sam"]
@@ -45,6 +48,10 @@ def script_of(row: str) -> str:
     if script not in ROWS.values() and not Path(script).exists():
         raise UserError(f"--methods: there is no {script}; the built-in rows are {', '.join(ROWS)}")
     return script
+
+
+def command_of(row: str) -> str:
+    return " ".join([script_of(row), *MASKS])
 
 
 def score(policy: pd.Series) -> float:
@@ -86,6 +93,11 @@ def policies(runs: pd.DataFrame, envs: list[str]) -> pd.DataFrame:
     )
     runs = with_labels(runs)
     return runs.assign(method=runs.method.str.replace("@GT", ""))  # the masks are distilled in all rows
+
+
+def with_usual_labels(cells: pd.DataFrame) -> pd.DataFrame:
+    """The rows of `policies` that have the preset's number of labels."""
+    return cells[cells.labels == cells.env.map(suite_of).map(LABELS)] if len(cells) else cells
 
 
 def read(runs_dir: Path, envs: list[str]) -> pd.DataFrame:

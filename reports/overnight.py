@@ -25,6 +25,7 @@ ONE_PER_SUITE = ["cheetah-run", "push"]
 CLEAN = ["cheetah-run", "hopper-hop", "reach", "door-open"]
 SWEPT = {"dcs": ["cheetah-run", "hopper-hop"], "dmw": ["push", "door-open"]}
 REPEATED = ["cheetah-run", "door-open"]  # they have three seeds in the main table
+SINGLE_STEP = ["walker-run"]  # MaskLAM's preset has k = 1 there, so that ablation would be the same run
 BUDGETS = {"dcs": (2000, 5000, 20_000), "dmw": (250, 750, 2000)}
 # With --idm-mask the IDM sees no background, whatever the loss, so what tests the loss or the mask channel is without.
 UNMASKED_IDM = "--no-idm-mask"
@@ -70,6 +71,8 @@ def experiments(methods: list[str], env: str) -> dict[str, tuple[list[str], list
     losses = [f"masklam.py {UNMASKED_IDM}", f"masklam.py --no-loss-mask {UNMASKED_IDM}"]
     occluded = [f"{run} --occlusion 0.75" for run in losses]
     ablations = [run for name, run in ABLATIONS.items() if "all masking" not in name]  # that is the main table's LAPO
+    if env in SINGLE_STEP:
+        ablations.remove(ABLATIONS["w/ k=1"])
 
     def stage_1(runs: list[str]) -> list[str]:
         return [run if run.startswith("baselines.") else f"{run} --stages lam" for run in runs]

@@ -17,8 +17,8 @@ from benchmarks import main_table
 from common.cli import UserError, read_json, write_json
 from common.run import fixed_settings
 from common.tasks import TASKS
-from reports import defaults, recorded
-from reports.paper import DCS
+from reports import defaults, overnight, recorded, suites
+from reports.paper import DCS, DMW
 from reports.runs import read_runs
 
 
@@ -27,8 +27,8 @@ def empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def printed(capsys, **flags):
-    reproduce.main(reproduce.Args("defaults", laptop=True, **flags), [])
+def printed(capsys, experiment="defaults", **flags):
+    reproduce.main(reproduce.Args(experiment, laptop=True, **flags), [])
     return capsys.readouterr().out.splitlines()
 
 
@@ -115,14 +115,14 @@ def test_the_record_takes_only_plain_commands_and_stands_beside_a_users_row(caps
 
 
 @functools.cache
-def recorded_preset(module, env):
-    """Today's preset, and on the Control Suite the flags that docs/upgrading.md gives for that of 0.40.0."""
+def recorded_preset(module, env, is_earlier):
+    """Today's preset, or that of 0.40.0 by the flags that docs/upgrading.md gives for it."""
     section = (ROOT / "docs/upgrading.md").read_text().partition("## The preset of 0.40.0")[2].partition("\n## ")[0]
     data, cheetah, policy, offset = re.findall(r"`(--[^`]* [^`]*)`", section)
     words = f"{policy} {offset}" if module.__name__ in ("lapo", "masklam") else policy
     if module is make_dataset:
         words = f"{data} {cheetah}" if env == "cheetah-run" else data
-    return tyro.cli(module.Args, default=module.defaults(env, False, True), args=words.split() * (env in DCS))
+    return tyro.cli(module.Args, default=module.defaults(env, False, True), args=words.split() * is_earlier)
 
 
 def test_the_recorded_runs_have_the_settings_that_the_manual_gives():
@@ -130,7 +130,8 @@ def test_the_recorded_runs_have_the_settings_that_the_manual_gives():
         module = importlib.import_module(
             f"baselines.{run['script']}" if run["script"] in ("bc", "idm") else run["script"]
         )
-        today = json.loads(json.dumps(vars(recorded_preset(module, run["env"])), default=str))
+        is_earlier = defaults.EARLIER in run["notes"]
+        today = json.loads(json.dumps(vars(recorded_preset(module, run["env"], is_earlier)), default=str))
         finite = {
             flag: value
             for flag, value in run["defaults"].items()
@@ -139,9 +140,9 @@ def test_the_recorded_runs_have_the_settings_that_the_manual_gives():
         assert "policy-updates" in finite and finite == {flag: today[flag.replace("-", "_")] for flag in finite}
         flags = [*run["defaults"], *(setting.partition("=")[0] for setting in run["settings"])]  # of an ablation too
         given = {"env", "seed", "laptop", "mask_source"} | {flag.replace("-", "_") for flag in flags}
-        preset, bare = fixed_settings(recorded_preset(module, run["env"])), vars(module.Args())
+        preset, bare = fixed_settings(recorded_preset(module, run["env"], is_earlier)), vars(module.Args())
         assert all(value == bare[name] for name, value in preset.items() if name not in given)  # added since the run
-        data = make_dataset.settings_of(recorded_preset(make_dataset, run["env"]))
+        data = make_dataset.settings_of(recorded_preset(make_dataset, run["env"], is_earlier))
         stored = {name.removeprefix("data."): value for name, value in json.loads(run["data"]).items()}
         assert stored["train_transitions"] and all(data[name] == stored[name] for name in data.keys() & stored.keys())
 
@@ -186,6 +187,61 @@ def test_the_main_table_has_the_presets_labels_and_the_papers_values_and_says_wh
         ["MaskLAM", "", "", "0.200 ± 0.248 (0.137)", "0.40 ± 0.50 (0.91)"],
         ["behavior cloning", "", "", "", "0.01 ± 0.06 over 2 seeds"],
     ]
+
+
+def test_a_column_keeps_its_earlier_preset_while_the_record_has_such_runs():
+    write_run("masklam", 1, {"trained": {"nmse": 0.1}, "policy-2000": {"success_rate": 0.1}})
+    write_run("masklam", 2, {"trained": {"nmse": 0.2}, "policy-2000": {"success_rate": 0.2}})
+    write_run("masklam", 2, {"trained": {"nmse": 0.3}, "policy-2000": {"success_rate": 0.3}}, "pick-place")
+    runs = read_runs(Path("runs"))
+    runs.notes[runs.seed == 1].iloc[0].append(defaults.EARLIER)
+    shown = main_table.cells_of(runs)
+    assert dict(zip(shown.score, shown.env)) == {0.1: "push", 0.3: "pick-place"}
+    assert sorted(suites.recorded_cells(runs).score) == [0.2, 0.3]
+
+
+def test_suites_has_three_methods_on_all_tasks_and_three_seeds_on_those_of_the_main_table(capsys):
+    lines = printed(capsys, "suites", dry_run=True)
+    assert {line.replace("-m ", "").replace(".py", "") for line in lines[14:]} == {
+        f"python {script} --env {env} --seed {seed} --mask-source sam --laptop"
+        for script in ("lapo", "masklam", "baselines.bc")
+        for env in (*DCS, *DMW)
+        for seed in ((1, 2, 3) if env in defaults.ENVS else (1,))
+    }
+    assert set(printed(capsys, dry_run=True)[:4]) < set(lines[:14])
+    assert len(printed(capsys, "suites", dry_run=True, env=["reach"], seeds=2, methods=["IDM"])) == 1 + 2
+    with pytest.raises(UserError, match="--env mine: suites has the paper's fourteen tasks"):
+        printed(capsys, "suites", dry_run=True, env=["mine"])
+
+
+def test_a_suites_mean_weighs_its_tasks_equally_and_needs_them_all(capsys):
+    def write(script, env, seed, score, **results):
+        write_run(script, seed, results | {"policy-4000": {"return": score * TASKS[env].expert_score}}, env)
+
+    for env, score in zip(DCS, (0.1, 0.2, 0.3, 0.4)):
+        write("masklam", env, 1, score, trained={"nmse": score})
+    write("masklam", "cheetah-run", 2, 0.9, trained={"nmse": 0.5})
+    write("bc", "cheetah-run", 1, 0.25)
+    write("idm", "cheetah-run", 1, 0.25)
+    write_run("masklam", 1, {"trained": {"nmse": 0.1}, "policy-750": {"success_rate": 1}})
+    lines = printed(capsys, "suites", table=True)
+    assert cells(lines[: lines.index("", 1)]) == [
+        ["task", "seeds", "MaskLAM: score", "behavior cloning: score", "MaskLAM: NMSE"],
+        ["cheetah-run", "1 to 2", "0.50 (0.74)", "0.25", "0.300 (0.115)"],
+        ["walker-run", "1", "0.20 (0.41)", "", "0.200 (0.170)"],
+        ["hopper-hop", "1", "0.30 (0.22)", "", "0.300 (0.260)"],
+        ["humanoid-walk", "1", "0.40 (0.06)", "", "0.400 (0.385)"],
+        ["**Control Suite**", "", "0.35 (0.36)", "", "0.300 (0.233)"],
+    ]
+    with pytest.raises(UserError, match="no finished runs of LAPO on these tasks"):
+        printed(capsys, "suites", table=True, methods=["LAPO"])
+
+
+@pytest.mark.parametrize("env", DCS)
+def test_no_ablation_repeats_the_presets_own_run(env):
+    _, runs = overnight.experiments([], env)["ablations"]
+    has_one_step = importlib.import_module("masklam").defaults(env, False, True).max_offset == 1
+    assert any("--max-offset 1" in run for run in runs) != has_one_step
 
 
 def test_without_runs_the_record_is_shown_as_it_is(capsys):

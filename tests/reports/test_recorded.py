@@ -12,6 +12,7 @@ import pytest
 from checkout import ROOT
 
 import reproduce
+from benchmarks import main_table
 from benchmarks.overnight import label_budgets, suite_means
 from common.cli import UserError, read_json, write_json
 from reports import claims, default_claims, defaults, protocol, protocol_results, recorded
@@ -37,7 +38,11 @@ def write_run(runs_dir, script, nmse, renders=("distractor",)):
 
 
 def test_the_manuals_claims_are_the_records():
-    expected = cells(claims.markdown(recorded.read(defaults.RECORD), is_short=True, claims=DEFAULT_CLAIMS))
+    expected = cells(
+        claims.markdown(
+            main_table.with_one_preset(recorded.read(defaults.RECORD)), is_short=True, claims=DEFAULT_CLAIMS
+        )
+    )
     rows = cells((ROOT / "docs/results.md").read_text())
     assert rows[rows.index(expected[0]) :][: len(expected)] == expected
 
@@ -53,7 +58,9 @@ def test_a_suites_mean_weighs_tasks_alike_and_needs_all_of_them(tmp_path):
 
 
 def test_the_readmes_verdicts_are_the_records():
-    counts = Counter(claims.table(recorded.read(defaults.RECORD), claims=DEFAULT_CLAIMS).verdict)
+    counts = Counter(
+        claims.table(main_table.with_one_preset(recorded.read(defaults.RECORD)), claims=DEFAULT_CLAIMS).verdict
+    )
     for verdict in counts:
         assert re.search(rf"\b{counts[verdict]} {verdict}", (ROOT / "README.md").read_text())
 

@@ -101,6 +101,18 @@ def test_a_command_finds_its_run_after_a_default_has_changed(updates, tmp_path, 
     assert len(list(Path().glob("runs/keypoint_policy/*/*"))) == 2
 
 
+def test_a_flag_that_has_become_the_default_finds_its_run_beside_that_of_the_former_default(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    planted.write_reaching(tmp_path / "data")
+    old_versions.export("6f4c371", tmp_path / "old")
+    command = "keypoint_policy.py --env reaching --actions true --keypoints-pixels 16"
+    begin(f"old/{command}")
+    begin(f"old/{command} --policy-updates 10000")
+    (saved,) = Path().glob("runs/*/*/*policy-updates=10000*/seed1/keypoint_policy.py")
+    with pytest.raises(ChildProcessError, match=f"^{saved} "):
+        python(f"{command} --policy-updates 10000")
+
+
 @pytest.mark.parametrize("flags", ["", "--predict-mask 0", "--predict-mask 0.1"])
 def test_a_run_of_the_earlier_laptop_recipe_resumes_as_it_was(flags, case, tmp_path):
     case("first_day")
