@@ -36,6 +36,7 @@ ADDED_TO_PRESETS: dict[str, dict[str, Any]] = {
     "policy": {"level_frames": False, "action_gain": 1.0},
     "idm": {"idm_shift": 0, "idm_censored_loss": False},
 }
+BY_TASK = ("max-offset", "level-frames", "action-gain")  # defaults of --laptop that differ between a suite's tasks
 
 
 def settings_of(command: str) -> tuple[str, frozenset[str]]:
@@ -143,6 +144,7 @@ def read_run(folder: Path) -> dict[str, Any]:
         "quick": args["quick"],
         "laptop": args.get("laptop", False),
         "former_preset": has_former_preset(args, difference),
+        "has_task_settings": "level_frames" in args,
         "variant": args["variant"],
         **describe_code(folder / f"{result['script']}.py"),
         "dead": dead,
@@ -175,17 +177,20 @@ def read_run(folder: Path) -> dict[str, Any]:
 def note_defaults(runs: pd.DataFrame) -> None:
     """Notes the defaults that differ between runs which could share a row, a suite's mean or a sweep.
 
-    A setting that a run lacks was added to the script later, and counts as its default.
+    A setting that a run lacks was added to the script later, and counts as its default. What the preset sets by task
+    may differ between tasks, unless some of the runs are older than that.
     """
     scope = runs.suite.where(runs.suite.isin(SUITES), runs.env)
     varied = {"labels", *SWEEPS}  # plots drop these notes from their labels
     label = runs.notes.map(lambda notes: str([note for note in notes if note.partition("=")[0] not in varied]))
     for _, group in runs.groupby([runs.script, scope, label]):
+        by_task = BY_TASK if "has_task_settings" in group and group.has_task_settings.all() else ()
         for flag in sorted(set().union(*group.defaults)):
-            values = [(run.notes, run.defaults[flag]) for run in group.itertuples() if flag in run.defaults]
-            if any(value != values[0][1] for _, value in values):
-                for notes, value in values:
-                    notes.append(f"{flag}={value}")
+            for _, part in group.groupby("env" if flag in by_task else "script"):
+                values = [(run.notes, run.defaults[flag]) for run in part.itertuples() if flag in run.defaults]
+                if any(value != values[0][1] for _, value in values):
+                    for notes, value in values:
+                        notes.append(f"{flag}={value}")
 
 
 def note_versions(runs: pd.DataFrame, column: str, name: str, by: list[str]) -> None:

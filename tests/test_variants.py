@@ -160,7 +160,8 @@ def test_comments_and_a_switch_of_ones_own_get_no_warning(train):
 def test_a_pasted_network_trains_and_loads(network, before, old, new, train):
     plain, _ = train("--laptop --stages all")
     name = network.__name__
-    edit("mine.py", before, f"{inspect.getsource(network).replace(old, new)}recipe.{name} = {name}\n{before}")
+    pasted = f"from laptop_recipe.flags import control_flags\n{inspect.getsource(network).replace(old, new)}"
+    edit("mine.py", before, f"{pasted}recipe.{name} = {name}\n{before}")
     losses, warnings = train("--laptop --stages all")
     assert losses != plain and not warnings
     assert Controller("runs/mine/planted/x/seed1")(torch.zeros(32, 32, 3).byte().numpy()).shape == (2,)

@@ -1,6 +1,7 @@
 """--level-frames undoes the camera's roll, and --action-gain scales the policy's actions."""
 
 import copy
+import dataclasses
 import importlib
 import runpy
 from unittest import mock
@@ -21,7 +22,7 @@ from common.data import Dataset
 from common.masks import unpack_masks
 from common.sim.distractors import DistractorConfig
 from common.sim.envs import make_env
-from laptop_recipe import cloning, flags, levelling
+from laptop_recipe import cloning, flags, levelling, presets
 from laptop_recipe.foreground import color_bins
 from trained.control import Controller
 
@@ -207,12 +208,17 @@ def test_a_copy_of_the_first_edition_keeps_its_flags_and_its_preset(tmp_path):
     assert masklam.defaults("walker-run", False, True).max_offset == 1
 
 
-@pytest.mark.parametrize(("table", "offset"), [("today", 3), ("LAPTOP_LAM", 4), ("LAPTOP_SUITES", 4)])
-def test_a_programs_offset_overrules_that_of_the_task(table, offset):
-    edited = masklam.recipe.tables.lam if table == "today" else getattr(masklam, table)
-    with mock.patch.dict(edited.get("dcs", edited), max_offset=offset):
-        assert masklam.defaults("walker-run", False, True).max_offset == offset
+@pytest.mark.parametrize("table", ["LAPTOP_LAM", "LAPTOP_SUITES"])
+def test_an_offset_in_a_released_table_overrules_that_of_the_task(table):
+    edited = getattr(masklam, table)
+    with mock.patch.dict(edited.get("dcs", edited), max_offset=4):
+        assert masklam.defaults("walker-run", False, True).max_offset == 4
     assert masklam.defaults("walker-run", False, True).max_offset == 1
+
+
+def test_an_offset_in_the_preset_overrules_that_of_the_task():
+    edited = dataclasses.replace(presets.MASKLAM, lam=presets.WARP | {"max_offset": 3})
+    assert edited.merged("walker-run", by_task=True)["max_offset"] == 3
 
 
 def test_a_subclass_of_the_policy_may_have_a_gain_and_a_floor_of_its_own():

@@ -244,6 +244,21 @@ def test_no_ablation_repeats_the_presets_own_run(env):
     assert any("--max-offset 1" in run for run in runs) != has_one_step
 
 
+def test_the_settings_by_task_split_no_row_of_a_suite_unless_a_run_is_older():
+    def write(env, settings):
+        write_run("masklam", 1, {"trained": {"nmse": 0.3}}, env)
+        (folder,) = Path("runs").glob(f"*/{env}/*/seed1")
+        result = read_json(folder / "result.json")
+        write_json(folder / "result.json", result | {"args": result["args"] | settings})
+        write_json(folder / "args.json", read_json(folder / "args.json") | settings)
+        return {str(notes) for notes in read_runs(Path("runs")).notes}
+
+    for env in DCS:
+        notes = write(env, fixed_settings(importlib.import_module("masklam").defaults(env, False, True)))
+    assert len(notes) == 1
+    assert len(write("walker-run", {"max_offset": 4})) > 1
+
+
 def test_without_runs_the_record_is_shown_as_it_is(capsys):
     before = defaults.RECORD.read_bytes()
     main_table.main(main_table.Args())
