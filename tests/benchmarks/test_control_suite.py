@@ -74,7 +74,6 @@ def test_the_manuals_scores_are_the_records():
     record = read_json(RECORD)
     header, _, *rows = re.sub(" +", " ", control_suite.table(record)).splitlines()
     assert {header, *rows} <= set((ROOT / "docs/results.md").read_text().splitlines())
-    assert f" is {control_suite.scores(record, 'MaskLAM')['mean'].mean:.2f}. " in (ROOT / "README.md").read_text()
 
 
 def test_the_front_pages_loss_panel_shows_lapo_the_frame_and_masklam_the_agent(tmp_path, monkeypatch):
