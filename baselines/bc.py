@@ -22,7 +22,7 @@ from common.missing_data import env_and_presets
 from common.run import Run, read_metrics
 from laptop_recipe import cloning, flags, presets
 
-LAPTOP_TUNED = {"humanoid-walk": {"action_gain": 2.0}}  # this helps behavior cloning, and not MaskLAM
+LAPTOP_TUNED = {"humanoid-walk": {"action_gain": 2.0}}  # behavior cloning needs more than MaskLAM
 
 
 @dataclass

@@ -33,6 +33,7 @@ BY_TASK: dict[str, Table] = {
     "cheetah-run": {"level_frames": True},
     "walker-run": {"level_frames": True, "action_gain": 2.0},
     "hopper-hop": {"level_frames": True, "action_gain": 1.2},
+    "humanoid-walk": {"action_gain": 1.4},
 }
 
 
