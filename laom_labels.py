@@ -265,6 +265,7 @@ class LatentActionModel(nn.Module):
     def __init__(self, args: Args, size: int, action_dim: int) -> None:
         super().__init__()
         self.frame_codes = args.frame_codes
+        self.decoder_offset = args.max_offset if args.frame_codes else 1  # k of the z that action decoders read
         size = min(size, args.lam_size or size)
         if args.frame_codes:  # as with --laptop
             self.encoder, self.action_head, self.observation_head = recipe.networks(args, size, TRUNKS)

@@ -24,7 +24,8 @@ from laptop_recipe.part_motion import PartMotion
 class Recipe:
     """What all methods and the baselines have.
 
-    edition: that of the script. A copy keeps its number, and so its flags and its preset. 2 added the settings by task.
+    edition: that of the script. A copy keeps its number, and so its flags and its preset.
+        2 added the settings by task, and gave LAOM-Labels more labels and a multi-step IDM.
     """
 
     edition = 1
@@ -147,6 +148,15 @@ class LaomRecipe(Recipe):
     Flags = flags.LaomFlags
     tables = presets.LAOM
     code_networks = staticmethod(networks.code_networks)
+
+    def __init__(self, edition: int = 1) -> None:
+        super().__init__(edition)
+        if edition < 2 and self.tables is presets.LAOM:  # such copies keep k = 1, and only the decoder's labels
+            suites = {
+                suite: table | {"lam_labels": presets.SUITES[suite]["num_labels"][0]}
+                for suite, table in self.tables.suites.items()
+            }
+            self.tables = replace(self.tables, lam=self.tables.lam | {"max_offset": 1}, suites=suites)
 
     def networks(self, args: Any, size: int, trunks: dict) -> tuple[nn.Module, ...]:
         """The encoder, action head and observation head of --frame-codes."""

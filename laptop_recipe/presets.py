@@ -9,7 +9,7 @@ from typing import Any
 from common.tasks import TASKS
 
 Table = dict[str, Any]
-USUAL_OFFSET = 4  # of LAPO and MaskLAM
+USUAL_OFFSET = 4  # of LAPO, MaskLAM and LAOM-Labels
 
 LAPTOP: Table = {"encoder": "patch", "decode_first": True, "history": 8, "cpu_bfloat16": True}
 LAPTOP |= {"batch_size": 64, "lam_updates": 3000, "lam_lr": 2e-3, "decoder_updates": 8000, "num_labels": (20_000,)}
@@ -70,12 +70,12 @@ LAPO = Preset(WARP, suites=WARP_UPDATES, tasks=WARP_TASKS)  # its search also ch
 LAPO.tuned["dcs"] = {"lam_lr": 0.003, "lam_weight_decay": 0.1}
 LAPO.tuned["dmw"] = {"lam_lr": 0.003, "lam_weight_decay": 1.0, "warp": False, "max_offset": 1}
 
-# LAOM-Labels and LAPO-Slots get no more labels than the decoder.
-LAOM = Preset({"frame_codes": True, "lam_size": 64, "idm_scale": 2, "head_dim": 256, "max_offset": 1, "augment": False})
-LAOM.lam |= {"lam_labels": 20_000, "label_weight": 50.0, "target_rate": 0.02}
+# LAOM-Labels is the paper's privileged upper bound, so its stage 1 has more labels than the decoder.
+LAOM = Preset({"frame_codes": True, "lam_size": 64, "idm_scale": 2, "head_dim": 256, "augment": False})
+LAOM.lam |= {"max_offset": USUAL_OFFSET, "lam_labels": 20_000, "label_weight": 50.0, "target_rate": 0.02}
 LAOM.lam |= {"batch_size": 32, "lam_lr": 6e-3, "lam_warmup": 0.05, "lam_weight_decay": 0.3}
 LAOM.tuned = {"dcs": {"lam_lr": 0.003, "lam_weight_decay": 1.0}, "dmw": {"lam_lr": 0.01, "lam_weight_decay": 1.0}}
-LAOM.suites = {"dcs": {"lam_updates": 1800, "lam_labels": 4000}, "dmw": {"lam_updates": 1000, "lam_labels": 2000}}
+LAOM.suites = {"dcs": {"lam_updates": 1800, "lam_labels": 20_000}, "dmw": {"lam_updates": 1000, "lam_labels": 20_000}}
 
 LAOF = Preset({"warp": True, "frame_codes": True, "lam_size": 64, "idm_scale": 1, "world_model_width": 8})
 LAOF.lam |= {"raft": "small", "raft_iterations": 2, "flow_transitions": 4000, "flow_scale": 0.001, "flow_weight": 100.0}

@@ -10,7 +10,7 @@ from pathlib import Path
 from common.cli import UserError, read_json
 from common.installation import python_command
 from common.tasks import is_meta_world
-from laptop_recipe.presets import WARP_TASKS
+from laptop_recipe.presets import SUITES, WARP_TASKS
 from reports import overnight
 from reports.flags import CONTROLS, by_field, declared, value_of
 from reports.paper import DCS, DMW
@@ -47,7 +47,7 @@ ON_REQUEST = ("LAPO-part-motion", "MaskLAM-masked-input")
 # Up to 0.33.0 these rows had the plain names, which their runs' folders keep. The presets' folders end in PRESET.
 FOLDERS = {"LAPO-part-motion": "LAPO", "MaskLAM-part-motion": "MaskLAM"}
 PRESET = "-preset"
-DCS_LAM_LABELS = {"LAOM-Labels": 20_000, "LAPO-Slots": 5000}  # more than the preset has on the Control Suite
+DCS_LAM_LABELS = {"LAOM-Labels": 20_000, "LAPO-Slots": 5000}  # more than the decoder has on the Control Suite
 TUNED = ["LAPO", "LAOM-Labels", "LAOF", "LAPO-Slots", "MaskLAM"]  # their best points are their presets
 OPTIMIZER = re.compile(r" --variant \S+( --lam-lr \S+ --(lam-)?weight-decay \S+)?")  # as the plan adds it to a command
 
@@ -122,9 +122,13 @@ def row_runs(experiment: str, row: str, env: str, tried: list[tuple[float, float
     command, tuned_as = recipe(row)
     script, *flags = command.split()
     flags += ["--probe-size", str(PROBE_SIZES[experiment])]
-    # LAOM-Labels trains on its labels, so its preset is tuned with as few as it has. LAPO-Slots only chooses a slot.
+    # LAOM-Labels keeps the settings of its record: k = 1, and in the grid and on Meta-World only the decoder's labels.
     if row in DCS_LAM_LABELS and env in DCS and (experiment, row) != ("grid", "LAOM-Labels"):
         flags += ["--lam-labels", str(DCS_LAM_LABELS[row])]
+    elif row == "LAOM-Labels":
+        flags += ["--lam-labels", str(SUITES[overnight.suite_of(env)]["num_labels"][0])]
+    if row == "LAOM-Labels":
+        flags += ["--max-offset", "1"]
     # The probe on branches reads k = 4. A copy of the first edition lacks --level-frames, and has this k already.
     if env in WARP_TASKS and tuned_as in FOLDERS.values() and "level_frames" in declared(script):
         flags += ["--max-offset", "4"]

@@ -290,7 +290,7 @@ def test_all_scripts_get_the_same_policy_and_labels(env):
     for script in scripts:
         args = importlib.import_module(script).defaults(env, False, True)
         assert [getattr(args, name) for name in names] == [getattr(ours, name) for name in names], script
-        assert getattr(args, "lam_labels", 0) <= min(args.num_labels), script
+        assert (getattr(args, "lam_labels", 0) > min(args.num_labels)) == (script == "laom_labels"), script
 
 
 @pytest.mark.parametrize(

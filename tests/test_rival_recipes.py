@@ -2,6 +2,7 @@
 
 import importlib
 from dataclasses import replace
+from types import SimpleNamespace
 
 import numpy as np
 import planted
@@ -15,6 +16,7 @@ import laom_labels
 import lapo_slots
 from common.cli import UserError
 from common.data import Dataset
+from common.run import shrink_default_budgets
 from trained.inference import TrainedRun
 
 CPU = torch.device("cpu")
@@ -66,6 +68,26 @@ def test_a_run_decays_only_stage_1_faster_and_loads(script, flags, tmp_path, mon
     frames = Dataset(tmp_path / "data", "planted", "test").shards[0]["video/observation"][:6]
     z = TrainedRun(tmp_path / f"runs/{script}/planted/x/seed1", "cpu").latent_actions(frames)
     assert z.shape == (5, 16) and z.std(0).min() > 0
+
+
+@pytest.mark.parametrize("env", ["cheetah-run", "push"])
+def test_laom_has_its_own_labels_and_its_decoder_reads_the_largest_offset(env):
+    args = laom_labels.defaults(env, False, laptop=True)
+    assert (args.lam_labels, args.max_offset) == (20_000, 4)
+    assert laom_labels.LatentActionModel(args, 32, 2).decoder_offset == 4
+    paper = replace(laom_labels.defaults(env, False), idm_scale=1, head_dim=8)
+    assert laom_labels.LatentActionModel(paper, 32, 2).decoder_offset == 1
+
+
+@pytest.mark.parametrize(
+    ("laptop", "given", "expected"), [(True, 20_000, 90), (True, 500, 500), (False, 20_000, 20_000)]
+)
+def test_a_small_simulated_dataset_lowers_only_the_presets_labels_of_stage_1(laptop, given, expected):
+    default = laom_labels.defaults("push", False, laptop=True)
+    args = replace(default, laptop=laptop, lam_labels=given)
+    dataset = SimpleNamespace(render="distractor", labelled_transitions=range(90), folder="data/push")
+    shrink_default_budgets(args, default, dataset)
+    assert (args.lam_labels, args.num_labels) == (expected, default.num_labels)
 
 
 def test_laom_predicts_the_next_frames_code_without_seeing_it_twice():

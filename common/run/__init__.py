@@ -119,11 +119,15 @@ def dead_stages(metrics: list[dict[str, Any]]) -> dict[str, str]:
 def shrink_default_budgets(args: Any, default: Any, dataset: Dataset) -> None:
     """Lowers the label budgets in `args` that were left at their defaults to what imported recordings have.
 
-    Simulated data can be made larger, and a smaller budget would no longer be the paper's.
+    Simulated data can be made larger, and a smaller budget would no longer be the paper's. The exception is stage 1
+    of --laptop, whose budget is ours and exceeds many small datasets.
     """
-    if dataset.render != "video" or not (available := len(dataset.labelled_transitions)):
+    if not (available := len(dataset.labelled_transitions)):
         return
-    for name, lowered in (("num_labels", (available,)), ("lam_labels", available)):
+    budgets = {"num_labels": (available,), "lam_labels": available}
+    if dataset.render != "video":
+        budgets = {"lam_labels": available} if getattr(args, "laptop", False) else {}
+    for name, lowered in budgets.items():
         budget = getattr(args, name, 0)
         if np.max(budget, initial=0) > available and budget == getattr(default, name):
             setattr(args, name, lowered)

@@ -205,6 +205,7 @@ def test_a_copy_of_the_first_edition_keeps_its_flags_and_its_preset(tmp_path):
         args = runpy.run_path(str(checkout / f"{script}.py"))["defaults"]("walker-run", False, True)
         assert not vars(args).keys() & vars(flags.ControlFlags()).keys()
         assert script not in ("lapo", "masklam") or args.max_offset == 4
+        assert script != "laom_labels" or (args.max_offset, args.lam_labels) == (1, 4000)
     assert masklam.defaults("walker-run", False, True).max_offset == 1
 
 
