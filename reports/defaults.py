@@ -16,20 +16,23 @@ from common.tasks import TASKS, is_meta_world
 from reports import recorded
 from reports.overnight import suite_of
 from reports.page import escape_markdown, escape_table
+from reports.paper import ABLATIONS
 from reports.runs import DISTILLED, defaults_of, in_order, read_runs, unfold, with_labels
 
 RECORD = Path(__file__).with_name("default_runs.json")
 ENVS = ["cheetah-run", "hopper-hop", "push", "pick-place"]
+UNMASKED = "w/o all masking"  # the paper's ablation, which has MaskLAM's networks and settings
 ROWS = {
     "LAPO": "lapo.py",
     "LAOM-Labels": "laom_labels.py",
     "LAOF": "laof.py",
     "LAPO-Slots": "lapo_slots.py",
     "MaskLAM": "masklam.py",
+    UNMASKED: "masklam.py",
     "BC": "baselines.bc",
     "IDM": "baselines.idm",
 }
-NAMES = {"BC": "behavior cloning", "IDM": "supervised IDM"}
+NAMES = {"BC": "behavior cloning", "IDM": "supervised IDM", UNMASKED: "MaskLAM without masks"}
 PAPER_NAMES = {"MaskLAM": "MaskLAM@SAM"}
 LABELS = {"dcs": 4000, "dmw": 2000}  # those of --laptop
 GIGABYTES = 1.6  # of the largest dataset, with its masks
@@ -51,7 +54,7 @@ def script_of(row: str) -> str:
 
 
 def command_of(row: str) -> str:
-    return " ".join([script_of(row), *MASKS])
+    return " ".join([ABLATIONS[row] if row == UNMASKED else script_of(row), *MASKS])
 
 
 def score(policy: pd.Series) -> float:

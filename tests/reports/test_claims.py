@@ -264,7 +264,8 @@ def test_the_claims_share_the_main_tables_data_and_commands(tmp_path, monkeypatc
     assert usual_data == f"{dataset} && {masks}" and clean == f"{dataset} --renders clean --data-dir data/claims"
     assert all(("--no-distractors" in each) == each.endswith("--data-dir data/claims") for each in commands)
     whole = {re.sub(r" --(stages|num-labels)( \w+)+", "", command) for command in commands}
-    assert len(whole) == len(commands) and whole >= {command for command in plain if "baselines" not in command}
+    methods = {command for command in plain if "baselines" not in command and "--no-loss-mask" not in command}
+    assert len(whole) == len(commands) and whole >= methods
     with pytest.raises(UserError, match="--env reach: the claims are tested on cheetah-run and push"):
         printed(capsys, env=["reach"], dry_run=True)
 

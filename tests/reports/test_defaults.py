@@ -50,11 +50,13 @@ def write_run(script, seed, results, env="push", more="", backgrounds="synthetic
 
 def test_no_command_has_a_flag_that_a_user_would_not_type(capsys):
     lines = printed(capsys, dry_run=True)
-    assert len(set(lines)) == 4 + 7 * 4 * 3
+    assert len(set(lines)) == 4 + 8 * 4 * 3
     data, masks = lines[2].split(" && ")
     assert data.endswith(" --env push --laptop --backgrounds synthetic")
     assert masks.endswith(" --env push --distill --render distractor")
-    assert {line.partition(" --env ")[2] for line in lines[4:]} == {
+    unmasked = " --no-loss-mask --no-mask-channel"
+    assert [line.split()[2] for line in lines if unmasked in line] == ["masklam"] * 4 * 3
+    assert {line.replace(unmasked, "").partition(" --env ")[2] for line in lines[4:]} == {
         f"{env} --seed {seed} --mask-source sam --laptop"
         for env in ("cheetah-run", "hopper-hop", "push", "pick-place")
         for seed in (1, 2, 3)
@@ -118,8 +120,8 @@ def test_the_record_takes_only_plain_commands_and_stands_beside_a_users_row(caps
 def recorded_preset(module, env, is_earlier):
     """Today's preset, or that of 0.40.0 by the flags that docs/upgrading.md gives for it."""
     section = (ROOT / "docs/upgrading.md").read_text().partition("## The preset of 0.40.0")[2].partition("\n## ")[0]
-    data, cheetah, policy, offset = re.findall(r"`(--[^`]* [^`]*)`", section)
-    words = f"{policy} {offset}" if module.__name__ in ("lapo", "masklam") else policy
+    data, cheetah, policy, offset, laom = re.findall(r"`(--[^`]* [^`]*)`", section)
+    words = " ".join([policy, {"lapo": offset, "masklam": offset, "laom_labels": laom}.get(module.__name__, "")])
     if module is make_dataset:
         words = f"{data} {cheetah}" if env == "cheetah-run" else data
     return tyro.cli(module.Args, default=module.defaults(env, False, True), args=words.split() * is_earlier)
@@ -168,7 +170,8 @@ def test_the_manual_has_a_repetition_of_each_row_beside_its_record():
     ours = main_table.cells_of(recorded.read(defaults.RECORD)).query("env == 'push' and seed == 1").set_index("method")
     repeats = {run["command"]: run for run in read_json(ROOT / "benchmarks/results/repeats_cpu.json")["runs"]}
     table = cells((ROOT / "docs/results.md").read_text().partition("| push, seed 1 |")[2].splitlines())
-    for row, script in defaults.ROWS.items():
+    for row in defaults.ROWS.keys() - {"LAOM-Labels", defaults.UNMASKED}:  # these were not repeated
+        script = defaults.ROWS[row]
         (run,) = (run for command, run in repeats.items() if f" {script} --env push --seed 1 " in command)
         again = {
             "nmse": run.get("trained", {}).get("nmse"),
@@ -196,6 +199,15 @@ def test_the_main_table_has_the_presets_labels_and_the_papers_values_and_says_wh
         ["MaskLAM", "", "", "0.200 ± 0.248 (0.137)", "0.40 ± 0.50 (0.91)"],
         ["behavior cloning", "", "", "", "0.01 ± 0.06 over 2 seeds"],
     ]
+
+
+def test_the_row_without_masks_is_not_averaged_with_masklam():
+    for more, score in {"": 0.9, "_no-loss-mask_no-mask-channel": 0.2, "_no-loss-mask": 0.5}.items():
+        write_run("masklam", 1, {"trained": {"nmse": 0.3}, "policy-2000": {"success_rate": score}}, more=more)
+    runs = read_runs(Path("runs"))
+    table = cells(main_table.table(main_table.cells_of(runs), ["score"]).splitlines())
+    assert table[1:] == [["MaskLAM", "0.90 (0.91)"], ["MaskLAM without masks", "0.20"]]
+    assert list(suites.recorded_cells(runs).score) == [0.9]
 
 
 def test_a_column_keeps_its_earlier_preset_while_the_record_has_such_runs():

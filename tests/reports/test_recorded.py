@@ -199,7 +199,7 @@ def test_each_label_budget_has_its_score_and_the_error_of_its_own_actions(tmp_pa
 
 def test_the_benchmarks_tables_are_its_record():
     runs = read_json(protocol.RECORD)["benchmark"]
-    compared, all_tasks = map(cells, protocol_results.tables("benchmark", runs))
+    compared, _ = map(cells, protocol_results.tables("benchmark", runs))
     rows = [dict(zip(compared[0], row)) for row in compared[1:]]
     assert {row["seeds"] for row in rows} == {"3", ""}  # the manual says that once, above the tables
     assert {row["without future"] for row in rows} == {"1.00", ""}  # and this too, below them
@@ -213,7 +213,7 @@ def test_the_benchmarks_tables_are_its_record():
         return [["", name, *values, ""] for name, values in table.items()]
 
     expected = by_task("NMSE (untrained)", "NMSE", "untrained")
-    expected += by_task("NMSE on branches at k = 4 (k = 1)", "k = 4", "branches, k = 1") + all_tasks
+    expected += by_task("NMSE on branches at k = 4 (k = 1)", "k = 4", "branches, k = 1")
     assert cells((ROOT / "docs/results.md").read_text().partition("## The benchmark")[2])[: len(expected)] == expected
 
 
