@@ -14,9 +14,11 @@ import torch
 from preset_runs import METHODS
 
 import laof
+import laom_labels
 import lapo_slots
 import masklam
 from common import pictures
+from laptop_recipe import presets
 from trained.control import Controller
 
 pytestmark = pytest.mark.slow
@@ -50,6 +52,9 @@ def workspace(released, tmp_path, monkeypatch):
     monkeypatch.setitem(masklam.LAPTOP_LAM, "idm_mask", True)  # the defaults of a304826
     monkeypatch.setitem(laof.DCS, "gaussian_idm", False)
     monkeypatch.setitem(lapo_slots.DCS, "gelu_mlp", False)
+    monkeypatch.setitem(presets.LAOM.lam, "max_offset", 1)
+    always_one = property(lambda _: 1, lambda *_: None)
+    monkeypatch.setattr(laom_labels.LatentActionModel, "decoder_offset", always_one, raising=False)
     for script in METHODS:
         monkeypatch.setattr(f"{script}.LAPTOP_TUNED", None)
     monkeypatch.setattr("laptop_recipe.presets.BY_TASK", {})
