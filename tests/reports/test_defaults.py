@@ -160,10 +160,11 @@ def test_the_manual_has_the_recorded_table(page, metric):
 def test_the_manual_has_the_recorded_plain_commands():
     expected = cells(suites.table(suites.recorded_cells(recorded.read(defaults.RECORD))).splitlines())
     assert cells((ROOT / "docs/results.md").read_text().splitlines())[: len(expected)] == expected
-    scores = {row[0]: (*row[2].replace("(", "").replace(")", "").split(), row[4]) for row in expected[1:]}
+    scores = {row[0]: row[2].replace("(", "").replace(")", "").split() for row in expected[1:]}
     readme = (ROOT / "README.md").read_text()
     assert ") {}, where 1 is the expert's score and the paper has {}.".format(*scores["cheetah-run"]) in readme
-    assert "is {0}, against {2} for behavior cloning and {1} in".format(*scores["**Control Suite**"]) in readme
+    means = suites.table(suites.recorded_cells(recorded.read(defaults.RECORD)), only_means=True)
+    assert [row for row in cells(readme.splitlines()) if len(row) == 6] == cells(means.splitlines())
 
 
 def test_the_manual_has_a_repetition_of_each_row_beside_its_record():
