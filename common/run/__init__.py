@@ -122,12 +122,12 @@ def shrink_default_budgets(args: Any, default: Any, dataset: Dataset) -> None:
     Simulated data can be made larger, and a smaller budget would no longer be the paper's. The exception is stage 1
     of --laptop, whose budget is ours and exceeds many small datasets.
     """
-    if not (available := len(dataset.labelled_transitions)):
+    is_recorded = dataset.render == "video"
+    is_ours = hasattr(args, "lam_labels") and getattr(args, "laptop", False)
+    if not (is_recorded or is_ours) or not (available := len(dataset.labelled_transitions)):
         return
-    budgets = {"num_labels": (available,), "lam_labels": available}
-    if dataset.render != "video":
-        budgets = {"lam_labels": available} if getattr(args, "laptop", False) else {}
-    for name, lowered in budgets.items():
+    budgets = {"num_labels": (available,)} if is_recorded else {}
+    for name, lowered in (budgets | {"lam_labels": available}).items():
         budget = getattr(args, name, 0)
         if np.max(budget, initial=0) > available and budget == getattr(default, name):
             setattr(args, name, lowered)
