@@ -18,7 +18,6 @@ import laom_labels
 import lapo_slots
 import masklam
 from common import pictures
-from laptop_recipe import presets
 from trained.control import Controller
 
 pytestmark = pytest.mark.slow
@@ -52,7 +51,7 @@ def workspace(released, tmp_path, monkeypatch):
     monkeypatch.setitem(masklam.LAPTOP_LAM, "idm_mask", True)  # the defaults of a304826
     monkeypatch.setitem(laof.DCS, "gaussian_idm", False)
     monkeypatch.setitem(lapo_slots.DCS, "gelu_mlp", False)
-    monkeypatch.setitem(presets.LAOM.lam, "max_offset", 1)
+    monkeypatch.setitem(laom_labels.LAPTOP_LAM, "max_offset", 1)
     always_one = property(lambda _: 1, lambda *_: None)
     monkeypatch.setattr(laom_labels.LatentActionModel, "decoder_offset", always_one, raising=False)
     for script in METHODS:
