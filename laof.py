@@ -103,6 +103,8 @@ class Args(recipe.Flags):
     """compute the flow of all train frames once and store it in this folder, for all runs on the same frames"""
     flow_weight: float = field(default=1.0, kw_only=True)
     """weight of the flow's error"""
+    raft_size: int = field(default=128, kw_only=True)  # DCS raises it; stored arguments that lack it do not
+    """enlarge smaller frames to so many pixels for RAFT, whose flow has an eighth of that resolution"""
     gaussian_idm: bool = field(default=False, kw_only=True)  # DCS turns it on; stored arguments that lack it do not
     """the IDM has a hidden layer and samples z in training, instead of a linear head; --frame-codes replaces both"""
 
@@ -139,12 +141,12 @@ class Args(recipe.Flags):
 
 # Changes to the defaults above: on the Distracting Control Suite (DCS) and Meta-World (DMW), and with --quick.
 DCS: dict[str, Any] = {"lam_lr": 3e-4, "lam_clip": 2.0, "policy_lr": 2e-4, "decoder_clip": 2.0}
-DCS |= {"gaussian_idm": True}
+DCS |= {"gaussian_idm": True, "raft_size": 256}
 DMW = DCS | {"batch_size": 128, "lam_epochs": 4, "lam_lr": 1.5e-4, "policy_epochs": 4, "policy_lr": 1e-4}
 QUICK = {"idm_scale": 1, "world_model_width": 8, "policy_scale": 1, "batch_size": 32, "lam_updates": 640}
 QUICK |= {"policy_updates": 300, "policy_lr": 1e-3, "decoder_updates": 2000, "num_labels": (5000,), "probe_size": 1000}
 QUICK |= {"eval_episodes": 4, "eval_envs": 2, "log_every": 20, "checkpoint_minutes": 1}
-QUICK |= {"lam_lr": 1e-3, "raft": "small", "raft_iterations": 2, "policy_warmup": 20}
+QUICK |= {"lam_lr": 1e-3, "raft": "small", "raft_iterations": 2, "raft_size": 128, "policy_warmup": 20}
 QUICK_DMW = {"lam_updates": 240, "policy_updates": 200, "eval_steps": 250}
 GPU_GIB = {"dcs": 7, "dmw": 8}  # estimated memory of the defaults; a smaller GPU runs --laptop
 
@@ -365,13 +367,13 @@ def model_inputs(batch: Batch, args: Args) -> Tensor:
 
 
 @torch.no_grad()
-def flow_picture(raft: nn.Module, window: Tensor, args: Args) -> Tensor:
+def flow_picture(raft: nn.Module, window: Tensor, args: Args, size: int | None = None) -> Tensor:
     """RAFT's flow from o_t to o_{t+1} as a picture (B, 3, H, W) in [0, 1]: colour is direction, brightness speed.
 
-    Right is red, down yellow-green, left cyan, up violet; what rests is black.
+    Right is red, down yellow-green, left cyan, up violet; what rests is black. size: H and W, if not the window's.
     """
-    size = window.shape[-1]
-    large = max(size, 128)  # RAFT's least
+    size = size or window.shape[-1]
+    large = max(window.shape[-1], getattr(args, "raft_size", 128))
     pair = (F.interpolate(2 * window[:, frame], size=(large, large), mode="bilinear") for frame in (2, NEXT))
     # RAFT gives grid_sample a batch with a row for every 8 x 8 pixels, and cuDNN refuses 65,536 rows.
     chunk_size = max(1, 65_535 // (large // 8) ** 2)
@@ -384,19 +386,29 @@ def flow_picture(raft: nn.Module, window: Tensor, args: Args) -> Tensor:
     return speed * (1 - speed * torch.minimum(shade, 4 - shade).clamp(0, 1))  # HSV, with the speed as S and V
 
 
+def target_flow(model: LatentActionModel, batch: Batch, args: Args) -> Tensor:
+    """`flow_picture` at the networks' size. Above its least size, RAFT reads frames that --lam-size has not shrunk."""
+    window = model_inputs(batch, args)
+    reads_full_frames = window.shape[-1] < batch["frames"].shape[2] and getattr(args, "raft_size", 128) > 128
+    if reads_full_frames:
+        return flow_picture(model.raft[0], normalise(batch["frames"]), args, window.shape[-1])
+    return flow_picture(model.raft[0], window, args)
+
+
 def flow_to_cache(model: LatentActionModel, batch: Batch, args: Args) -> Tensor:
-    """`flow_picture` (B, 1, 3, H, W) of windows that hold only o_t and o_{t+1}."""
-    return flow_picture(model.raft[0], model_inputs(batch, args)[:, [0, 0, 0, 1]], args)[:, None]
+    """`target_flow` (B, 1, 3, H, W) of windows that hold only o_t and o_{t+1}."""
+    return target_flow(model, {"frames": batch["frames"][:, [0, 0, 0, 1]]}, args)[:, None]
 
 
 def flow_batches(
     model: LatentActionModel, train_set: Dataset, args: Args, device: torch.device, start: int
 ) -> Iterator[Batch]:
     """Not the paper's: batches from --flow-transitions transitions, whose flow is computed before the first one."""
+    # With more pairs at a time, a CPU faults RAFT's activations in again for each of them.
+    pairs = math.ceil(16 * (128 / getattr(args, "raft_size", 128)) ** 2)
 
     def flow(batch: Batch) -> Tensor:
-        parts = model_inputs(batch, args).split(16)  # with more, a CPU faults RAFT's activations in again each time
-        return torch.cat([flow_picture(model.raft[0], part, args) for part in parts])
+        return torch.cat([target_flow(model, {"frames": part}, args) for part in batch["frames"].split(pairs)])
 
     t = train_set.some(args.flow_transitions)
     rows = train_set.batch(t, None, FIELDS)
@@ -416,7 +428,7 @@ def lam_loss(model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Te
     frame_loss = F.mse_loss(model.world_model(z, window[:, 2]).float(), window[:, NEXT])
     flow = batch["cached"][:, 2].float() if "cached" in batch else batch.get("flow")
     if flow is None:
-        flow = flow_picture(model.raft[0], window, args)
+        flow = target_flow(model, batch, args)
     decoded = model.flow_decoder(z).float()
     flow_loss = F.mse_loss(decoded, resize(flow * next_mask(batch, flow.shape[-1]), decoded.shape[-1]) - 0.5)
     return {"loss": frame_loss + args.flow_weight * flow_loss, "frame_loss": frame_loss, "flow_loss": flow_loss}
@@ -426,7 +438,7 @@ def world_model(model: LatentActionModel, batch: Batch, args: Args) -> dict[str,
     """Rows of pictures (B, 3, H, W): predictions beside the true frames, and the decoded flow beside its target."""
     window = model_inputs(batch, args)
     mask = next_mask(batch, window.shape[-1])
-    z, flow = model.infer(window), flow_picture(model.raft[0], window, args)
+    z, flow = model.infer(window), target_flow(model, batch, args)
     frames = {"o(t)": window[:, 2], "o(t+1)": window[:, NEXT], "predicted": model.world_model(z, window[:, 2])}
     decoded = F.interpolate(model.flow_decoder(z), window.shape[-1])
     return frames | {"flow": flow - 0.5, "masked flow": flow * mask - 0.5, "decoded flow": decoded}
@@ -543,6 +555,8 @@ def main(args: Args, default: Args | None = None) -> None:
     """Trains and evaluates all stages. The run is named after the arguments that differ from their defaults."""
     device = get_device(args.device)
     recipe.check(args)
+    if (raft_size := getattr(args, "raft_size", 128)) < 128 or raft_size % 8:
+        raise UserError(f"--raft-size {raft_size}: RAFT needs a multiple of 8 that is at least 128")
     make_missing_data(args, __file__)
     train_set, test_set = open_split(args, "train", FIELDS), open_split(args, "test", FIELDS)
     recipe.check_masks(args, train_set)
@@ -567,6 +581,7 @@ def main(args: Args, default: Args | None = None) -> None:
     if args.shared_cache_dir and not args.flow_transitions and "trained" not in run.result:
         settings = (args.raft, args.raft_checkpoint, args.raft_iterations, args.flow_scale)
         settings += (seen,) if seen < size else ()
+        settings += (f"enlarged to {raft_size}",) if raft_size > 128 else ()
         flow = partial(flow_to_cache, model, args=args)
         share_frames(with_flow, flow, args.shared_cache_dir, settings, device, window=2)
     lam_batches = partial(shuffled, with_flow, FIELDS, **batches.keywords)

@@ -188,7 +188,7 @@ GPU_GIB = {"dcs": 12, "dmw": 7}  # estimated memory of the defaults; a smaller G
 
 def schedule(args: Args, stage: str, step: int, updates: int) -> float:
     """Learning rate of update `step` (from 0) of a stage, relative to its peak: constant but for the slots."""
-    if stage != "slots":
+    if not stage.startswith("slots"):
         return 1.0
     warmup = min(args.slots_warmup, updates // 2)
     return step / warmup if step < warmup else 0.5 ** ((step - warmup) / (updates - warmup))
@@ -634,7 +634,14 @@ def train_slots(
     decay = args.weight_decay if args.lam_weight_decay is None else args.lam_weight_decay
     slots_args = replace(args, batch_size=args.slots_batch_size or args.batch_size, weight_decay=decay)
     clips = partial(batches, FIELDS, batch_size=slots_args.batch_size)
-    train(run, slots_args, "slots", model.slots, partial(slots_loss, model, args=args), clips)
+    loss = partial(slots_loss, model, args=args)
+
+    def fit(settings: Args, stage: str) -> None:
+        train(run, settings, stage, model.slots, loss, clips)
+
+    if getattr(args, "slots_starts", 1) > 1:  # as with --laptop
+        recipe.load_best_start(run, slots_args, model.slots, orthogonal_init, fit, rank)
+    fit(slots_args, "slots")
 
     # Then the slot that tells most about the actions becomes the first one. From here on each frame is seen on its own:
     # a slot's number means the same in all frames because all start from the same learned slots, and a model of clips

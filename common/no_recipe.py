@@ -20,7 +20,7 @@ class PaperFlags(RunFlags):
 
     # The scripts read these. Without annotations, they are no flags.
     encoder = "impala"
-    fdm_reduction = 1
+    fdm_reduction = slots_starts = 1
     lam_size = lam_weight_decay = flow_transitions = dino_blocks = None
     decode_first = censored_loss = cpu_bfloat16 = frame_codes = warp = predict_later = keypoint_flow = False
     part_motion = idm_mask = predict_mask = latent_tanh = standardize_features = latent_gelu = False

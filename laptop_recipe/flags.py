@@ -69,9 +69,22 @@ class ControlFlags:
     """with --decode-first: factor on the policy's actions in rollouts, since regression shrinks them towards zero"""
 
 
+@dataclass(kw_only=True)
+class StartFlags:
+    """An option of LAPO-Slots, from edition 2 of its script on."""
+
+    slots_starts: int = 1
+    """briefly train the slots from so many initializations, and go on from the one that best predicts the actions"""
+
+    def __post_init__(self) -> None:
+        super().__post_init__()  # type: ignore[misc]
+        if self.slots_starts < 1:
+            raise UserError(f"--slots-starts {self.slots_starts}: must be at least 1")
+
+
 @functools.cache
-def with_control_flags(base: type) -> type:
-    return dataclass(type(base.__name__, (ControlFlags, base), {"__module__": __name__}))
+def with_flags(base: type, *added: type) -> type:
+    return dataclass(type(base.__name__, (*added, base), {"__module__": __name__}))
 
 
 def control_flags(args: Any) -> ControlFlags:

@@ -16,20 +16,23 @@ from torch import Tensor, nn
 from common.arguments import given_fields
 from common.cli import UserError, has_switch
 from laptop_recipe import blocks, cloning, edits, flags, laof_networks, networks, policy, presets, probes
+from laptop_recipe.editions import first_edition
 from laptop_recipe.keypoint_flow import Keypoints, KeypointWarp
 from laptop_recipe.overrides import build
 from laptop_recipe.part_motion import PartMotion
+from laptop_recipe.slot_starts import load_best_start
 
 
 class Recipe:
     """What all methods and the baselines have.
 
     edition: that of the script. A copy keeps its number, and so its flags and its preset.
-        2 added the settings by task, and gave LAOM-Labels more labels and a multi-step IDM.
+        2 added the settings by task, and has other presets of LAOM-Labels, LAOF and LAPO-Slots.
     """
 
     edition = 1
     Flags: type = flags.MethodFlags
+    added_flags: tuple[type, ...] = (flags.ControlFlags,)  # by edition 2
     tables = presets.Preset()
     Patches = blocks.Patches
     HistoryPolicy = policy.HistoryPolicy
@@ -42,7 +45,9 @@ class Recipe:
     def __init__(self, edition: int = 1) -> None:
         self.edition = edition
         if edition >= 2:
-            self.Flags = flags.with_control_flags(self.Flags)
+            self.Flags = flags.with_flags(self.Flags, *self.added_flags)
+        else:
+            self.tables = first_edition(self.tables)
 
     def preset(self, env: str, argv: Sequence[str] = ()) -> dict[str, Any]:
         """What --laptop changes on a task. argv: the words of the command, if there is one."""
@@ -149,15 +154,6 @@ class LaomRecipe(Recipe):
     tables = presets.LAOM
     code_networks = staticmethod(networks.code_networks)
 
-    def __init__(self, edition: int = 1) -> None:
-        super().__init__(edition)
-        if edition < 2 and self.tables is presets.LAOM:  # such copies keep k = 1, and only the decoder's labels
-            suites = {
-                suite: table | {"lam_labels": presets.SUITES[suite]["num_labels"][0]}
-                for suite, table in self.tables.suites.items()
-            }
-            self.tables = replace(self.tables, lam=self.tables.lam | {"max_offset": 1}, suites=suites)
-
     def networks(self, args: Any, size: int, trunks: dict) -> tuple[nn.Module, ...]:
         """The encoder, action head and observation head of --frame-codes."""
         return build(self.code_networks, args, size, trunks=trunks)
@@ -184,7 +180,9 @@ class LaofRecipe(Recipe):
 
 class SlotsRecipe(Recipe):
     Flags = flags.SlotsFlags
+    added_flags = (flags.StartFlags, flags.ControlFlags)
     tables = presets.SLOTS
+    load_best_start = staticmethod(load_best_start)
 
     def keep_first_blocks(self, vit: Any, args: Any) -> None:
         """Shortens a Vision Transformer to --dino-blocks."""

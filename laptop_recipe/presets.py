@@ -78,13 +78,16 @@ LAOM.tuned = {"dcs": {"lam_lr": 0.003, "lam_weight_decay": 1.0}, "dmw": {"lam_lr
 LAOM.suites = {"dcs": {"lam_updates": 1800, "lam_labels": 20_000}, "dmw": {"lam_updates": 1000, "lam_labels": 20_000}}
 
 LAOF = Preset({"warp": True, "frame_codes": True, "lam_size": 64, "idm_scale": 1, "world_model_width": 8})
-LAOF.lam |= {"raft": "small", "raft_iterations": 2, "flow_transitions": 4000, "flow_scale": 0.001, "flow_weight": 100.0}
+LAOF.lam |= {"raft": "small", "raft_iterations": 4, "raft_size": 256}
+LAOF.lam |= {"flow_transitions": 4000, "flow_scale": 0.001, "flow_weight": 100.0}
 LAOF.lam |= {"batch_size": 48, "lam_updates": 1300, "lam_lr": 6e-3, "lam_weight_decay": 0.5, "gaussian_idm": False}
 LAOF.tuned = {"dcs": {"lam_lr": 0.01, "lam_weight_decay": 0.1}, "dmw": {"lam_lr": 0.01, "lam_weight_decay": 0.1}}
 
 SLOTS = Preset({"dino_model": "vit_small_patch14_dinov2.lvd142m", "dino_image_size": 112, "dino_blocks": 1})
 SLOTS.lam |= {"standardize_features": True, "num_slots": 4, "slot_dim": 64, "renderer_dim": 128, "slots_batch_size": 4}
-SLOTS.lam |= {"slots_updates": 1500, "slots_lr": 2e-3, "slots_warmup": 50, "slots_clip": math.inf, "lam_labels": 5000}
+SLOTS.lam |= {"slots_updates": 4500, "slots_lr": 2e-3, "slots_warmup": 50, "slots_clip": math.inf, "lam_labels": 5000}
 SLOTS.lam |= {"lam_dim": 256, "lam_updates": 640, "lam_lr": 1e-3, "latent_gelu": True, "gelu_mlp": False}
-SLOTS.tuned = {"dcs": {"lam_lr": 0.003, "lam_weight_decay": 0.1}, "dmw": {"lam_lr": 0.03, "lam_weight_decay": 0.03}}
+SLOTS.lam |= {"slots_starts": 6}
+# On Meta-World the grid's best learning rate is 0.03, but the actions that are decoded from that z are far worse.
+SLOTS.tuned = {"dcs": {"lam_lr": 0.003, "lam_weight_decay": 0.1}, "dmw": {"lam_lr": 0.001, "lam_weight_decay": 0.03}}
 SLOTS.suites = {"dcs": {"lam_labels": 4000, "cache_gb": 5.0}, "dmw": {"lam_labels": 2000}}  # room for 50,000 frames

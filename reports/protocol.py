@@ -48,6 +48,11 @@ ON_REQUEST = ("LAPO-part-motion", "MaskLAM-masked-input")
 FOLDERS = {"LAPO-part-motion": "LAPO", "MaskLAM-part-motion": "MaskLAM"}
 PRESET = "-preset"
 DCS_LAM_LABELS = {"LAOM-Labels": 20_000, "LAPO-Slots": 5000}  # more than the decoder has on the Control Suite
+RECORDED_FLAGS = {  # where the benchmark and the grid differ from the presets
+    "LAOM-Labels": "--max-offset 1",
+    "LAOF": "--raft-size 128 --raft-iterations 2",
+    "LAPO-Slots": "--slots-starts 1 --slots-updates 1500",
+}
 TUNED = ["LAPO", "LAOM-Labels", "LAOF", "LAPO-Slots", "MaskLAM"]  # their best points are their presets
 OPTIMIZER = re.compile(r" --variant \S+( --lam-lr \S+ --(lam-)?weight-decay \S+)?")  # as the plan adds it to a command
 
@@ -122,13 +127,12 @@ def row_runs(experiment: str, row: str, env: str, tried: list[tuple[float, float
     command, tuned_as = recipe(row)
     script, *flags = command.split()
     flags += ["--probe-size", str(PROBE_SIZES[experiment])]
-    # LAOM-Labels keeps the settings of its record: k = 1, and in the grid and on Meta-World only the decoder's labels.
+    # In the grid and on Meta-World, the recorded LAOM-Labels has only the decoder's labels.
     if row in DCS_LAM_LABELS and env in DCS and (experiment, row) != ("grid", "LAOM-Labels"):
         flags += ["--lam-labels", str(DCS_LAM_LABELS[row])]
     elif row == "LAOM-Labels":
         flags += ["--lam-labels", str(SUITES[overnight.suite_of(env)]["num_labels"][0])]
-    if row == "LAOM-Labels":
-        flags += ["--max-offset", "1"]
+    flags += RECORDED_FLAGS.get(row, "").split()
     # The probe on branches reads k = 4. A copy of the first edition lacks --level-frames, and has this k already.
     if env in WARP_TASKS and tuned_as in FOLDERS.values() and "level_frames" in declared(script):
         flags += ["--max-offset", "4"]

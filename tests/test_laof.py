@@ -50,6 +50,23 @@ def test_wrong_weights_are_one_line(tmp_path):
         assert "\n" not in str(error.value)
 
 
+@pytest.mark.parametrize(("size", "raft_size", "seen"), [(64, 256, 256), (64, 128, 128), (192, 128, 192)])
+def test_raft_sees_enlarged_frames_and_its_flow_is_scaled_back(size, raft_size, seen):
+    def raft(first, second, num_flow_updates):
+        assert first.shape[2:] == second.shape[2:] == (seen, seen)
+        return [torch.tensor([seen / 100, 0.0])[:, None, None].expand(len(first), 2, seen, seen)]
+
+    args = laof.Args(raft_size=raft_size, flow_scale=0.02 / math.sqrt(2))  # so that this flow has half the brightness
+    flow = laof.flow_picture(raft, torch.zeros(2, 4, 3, size, size), args)
+    torch.testing.assert_close(flow, torch.tensor([0.5, 0.25, 0.25])[:, None, None].expand(2, 3, size, size))
+
+
+@pytest.mark.parametrize("size", [64, 250])
+def test_a_size_that_raft_cannot_take_is_refused(size):
+    with pytest.raises(UserError, match=f"--raft-size {size}: RAFT needs"):
+        laof.main(laof.Args(raft_size=size))
+
+
 def test_raft_gets_batches_that_cudnn_accepts():
     """RAFT itself would take minutes on so many frames, so a difference of frames stands in for the flow."""
     rows = []

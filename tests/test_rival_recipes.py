@@ -1,5 +1,6 @@
 """The flags that --laptop gives LAOM-Labels, LAOF and LAPO-Slots."""
 
+import gc
 import importlib
 from dataclasses import replace
 from types import SimpleNamespace
@@ -127,6 +128,16 @@ def test_laof_computes_each_flow_once_and_resumes_with_the_same_batches(train_se
     torch.testing.assert_close(next(laof.flow_batches(model, train_set, args, CPU, start=2)), third)
 
 
+@pytest.mark.parametrize(("raft_size", "sees_detail"), [(256, True), (128, False)])
+def test_a_larger_raft_sees_detail_that_the_networks_smaller_frames_lack(raft_size, sees_detail):
+    args, model = build(laof, lam_size=16, raft_size=raft_size)
+    model.raft = (lambda first, second, num_flow_updates: [(second - first)[:, :2].abs()],)
+    frames = torch.zeros(1, 4, 32, 32, 3, dtype=torch.uint8)
+    frames[:, 2, ::2] = frames[:, 3, 1::2] = 200  # stripes that move by one pixel, and are gray at half the size
+    flow = laof.target_flow(model, {"frames": frames}, args)
+    assert flow.shape == (1, 3, 16, 16) and flow[..., 4:-4, 4:-4].any() == sees_detail
+
+
 def test_laofs_small_flow_decoder_learns_the_flow_inside_the_mask_alone():
     args, model = build(laof)
     model.flow_decoder[2].weight.data.zero_()  # so it decodes black
@@ -156,6 +167,38 @@ def test_slots_can_take_an_early_blocks_features_and_standardize_them(blocks):
     torch.testing.assert_close(standardized, expected, atol=1e-3, rtol=0)
 
 
+def test_the_slots_go_on_from_the_best_of_their_starts_also_after_a_kill(tmp_path, monkeypatch):
+    planted.write(tmp_path / "data", train=4, test=2)
+    begun_with, train = {}, lapo_slots.train
+
+    def noting_weights(run, args, stage, model, *rest):
+        if stage != "lam":
+            begun_with[stage] = model.project[1].weight.detach().clone()
+        train(run, args, stage, model, *rest)
+
+    def rank(model, *_):
+        """The second start has the best slot, though not the best mean."""
+        stage = [*begun_with][-1]
+        if stage == "slots-3" and kills:
+            raise kills.pop()
+        return {"order": [0, 1, 2, 3], "nmse": {"slots-2": [0.9, 0.3, 0.9, 0.9]}.get(stage, [0.5] * 4)}
+
+    kills, begun_with["untrained"] = [KeyboardInterrupt()], None
+    monkeypatch.setattr(lapo_slots, "train", noting_weights)
+    monkeypatch.setattr(lapo_slots, "rank_slots", rank)
+    monkeypatch.setattr("laptop_recipe.slot_starts.START_UPDATES", 2)
+    flags = "--env planted --variant x --stages lam --slots-starts 3 --slots-updates 10 --lam-updates 1 --probe-size 4"
+    with pytest.raises(KeyboardInterrupt):
+        tiny_runs.run("lapo_slots", tmp_path, *flags.split())
+    gc.collect()  # which releases the lock of the killed run
+    tiny_runs.run("lapo_slots", tmp_path, *flags.split())
+
+    saved = {path.stem: torch.load(path) for path in tmp_path.glob("runs/lapo_slots/planted/x/seed1/slots*.pt")}
+    assert {stage: each["step"] for stage, each in saved.items()} == {"slots": 10} | {f"slots-{n}": 2 for n in "123"}
+    assert torch.equal(begun_with["slots"], saved["slots-2"]["model"]["project.1.weight"])
+    assert len({begun_with[f"slots-{n}"].sum().item() for n in "123"}) == 3
+
+
 def test_the_wide_z_of_slots_spans_more_dimensions_than_its_idm_has_hidden_units():
     _, model = build(lapo_slots, **TOY_DINO, slot_dim=8, lam_dim=16, latent_dim=64)
     z = model.double().infer(torch.randn(200, 7, 8, dtype=torch.float64))
@@ -180,6 +223,7 @@ def test_a_number_of_blocks_that_dino_lacks_is_refused(blocks):
     [
         ("laof", {"flow_transitions": 0}),
         ("laof", {"lam_size": 20}),
+        ("lapo_slots", {"slots_starts": 0}),
         ("laom_labels", {"lam_size": 4}),
         ("laom_labels", {"batch_size": 1}),
     ],

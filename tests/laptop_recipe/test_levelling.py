@@ -206,6 +206,9 @@ def test_a_copy_of_the_first_edition_keeps_its_flags_and_its_preset(tmp_path):
         assert not vars(args).keys() & vars(flags.ControlFlags()).keys()
         assert script not in ("lapo", "masklam") or args.max_offset == 4
         assert script != "laom_labels" or (args.max_offset, args.lam_labels) == (1, 4000)
+        assert script != "laof" or args.raft_iterations == 2
+        assert not vars(args).keys() & {"raft_size", "slots_starts"}
+    assert runpy.run_path(str(checkout / "lapo_slots.py"))["defaults"]("push", False, True).lam_lr == 0.03
     assert masklam.defaults("walker-run", False, True).max_offset == 1
 
 

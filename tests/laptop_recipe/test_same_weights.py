@@ -50,6 +50,9 @@ def workspace(released, tmp_path, monkeypatch):
     monkeypatch.setattr(pictures, "frame_rows", lambda *args: None)
     monkeypatch.setitem(masklam.LAPTOP_LAM, "idm_mask", True)  # the defaults of a304826
     monkeypatch.setitem(laof.DCS, "gaussian_idm", False)
+    monkeypatch.setitem(laof.DCS, "raft_size", 128)
+    monkeypatch.setitem(laof.LAPTOP_LAM, "raft_size", 128)
+    monkeypatch.setitem(lapo_slots.LAPTOP_LAM, "slots_starts", 1)
     monkeypatch.setitem(lapo_slots.DCS, "gelu_mlp", False)
     monkeypatch.setitem(laom_labels.LAPTOP_LAM, "max_offset", 1)
     always_one = property(lambda _: 1, lambda *_: None)

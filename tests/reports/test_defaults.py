@@ -120,8 +120,9 @@ def test_the_record_takes_only_plain_commands_and_stands_beside_a_users_row(caps
 def recorded_preset(module, env, is_earlier):
     """Today's preset, or that of 0.40.0 by the flags that docs/upgrading.md gives for it."""
     section = (ROOT / "docs/upgrading.md").read_text().partition("## The preset of 0.40.0")[2].partition("\n## ")[0]
-    data, cheetah, policy, offset, laom = re.findall(r"`(--[^`]* [^`]*)`", section)
-    words = " ".join([policy, {"lapo": offset, "masklam": offset, "laom_labels": laom}.get(module.__name__, "")])
+    data, cheetah, policy, offset, laom, laof, slots = re.findall(r"`(--[^`]* [^`]*)`", section)[:7]
+    own = {"lapo": offset, "masklam": offset, "laom_labels": laom, "laof": laof, "lapo_slots": slots}
+    words = " ".join([policy, own.get(module.__name__, "")])
     if module is make_dataset:
         words = f"{data} {cheetah}" if env == "cheetah-run" else data
     return tyro.cli(module.Args, default=module.defaults(env, False, True), args=words.split() * is_earlier)
