@@ -89,5 +89,5 @@ SLOTS.lam |= {"slots_updates": 4500, "slots_lr": 2e-3, "slots_warmup": 50, "slot
 SLOTS.lam |= {"lam_dim": 256, "lam_updates": 640, "lam_lr": 1e-3, "latent_gelu": True, "gelu_mlp": False}
 SLOTS.lam |= {"slots_starts": 6}
 # On Meta-World the grid's best learning rate is 0.03, but the actions that are decoded from that z are far worse.
-SLOTS.tuned = {"dcs": {"lam_lr": 0.003, "lam_weight_decay": 0.1}, "dmw": {"lam_lr": 0.001, "lam_weight_decay": 0.03}}
+SLOTS.tuned = {"dcs": {"lam_lr": 0.003, "lam_weight_decay": 0.1}, "dmw": {"lam_lr": 3e-4, "lam_weight_decay": 0.03}}
 SLOTS.suites = {"dcs": {"lam_labels": 4000, "cache_gb": 5.0}, "dmw": {"lam_labels": 2000}}  # room for 50,000 frames

@@ -50,7 +50,7 @@ def test_the_preset_is_the_best_point_of_a_grid_that_went_beyond_its_edge(row, t
     args = importlib.import_module(protocol.ROWS[row].removesuffix(".py")).defaults(env, False, True)
     lr, decay = min(errors, key=errors.get)
     if (row, tuned_on) == ("LAPO-Slots", "push"):  # the decoded actions chose its learning rate, see the manual
-        lr = 0.001
+        lr = 3e-4
     assert (args.lam_lr, args.lam_weight_decay) == (lr, decay)
     assert args.weight_decay == bc.defaults(env, False, True).weight_decay  # all policies train alike
 
