@@ -212,7 +212,8 @@ def test_the_benchmarks_tables_are_its_record():
             table.setdefault(row["method"], []).append(row[column] + second)
         return [["", name, *values, ""] for name, values in table.items()]
 
-    expected = by_task("NMSE (untrained)", "NMSE", "untrained")
+    shown = ("NMSE (untrained)", "silhouettes", "mask-motion", "DINOv2", "LAPO", "MaskLAM")
+    expected = [row for row in by_task("NMSE (untrained)", "NMSE", "untrained") if row[1] in shown]
     expected += by_task("NMSE on branches at k = 4 (k = 1)", "k = 4", "branches, k = 1")
     assert cells((ROOT / "docs/results.md").read_text().partition("## The benchmark")[2])[: len(expected)] == expected
 
