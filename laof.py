@@ -374,12 +374,15 @@ def flow_picture(raft: nn.Module, window: Tensor, args: Args, size: int | None =
     """
     size = size or window.shape[-1]
     large = max(window.shape[-1], getattr(args, "raft_size", 128))
-    pair = (F.interpolate(2 * window[:, frame], size=(large, large), mode="bilinear") for frame in (2, NEXT))
+
+    def flow(chunk: Tensor) -> Tensor:
+        pair = (F.interpolate(2 * chunk[:, frame], size=(large, large), mode="bilinear") for frame in (2, NEXT))
+        enlarged = raft(*pair, num_flow_updates=args.raft_iterations)[-1].float()
+        return F.adaptive_avg_pool2d(enlarged, size) * (size / large)
+
     # RAFT gives grid_sample a batch with a row for every 8 x 8 pixels, and cuDNN refuses 65,536 rows.
     chunk_size = max(1, 65_535 // (large // 8) ** 2)
-    chunks = zip(*(frames.chunk(math.ceil(len(frames) / chunk_size)) for frames in pair))
-    flow = torch.cat([raft(*chunk, num_flow_updates=args.raft_iterations)[-1] for chunk in chunks]).float()
-    x, y = (F.adaptive_avg_pool2d(flow, size) * (size / large)).unbind(1)
+    x, y = torch.cat([flow(chunk) for chunk in window.chunk(math.ceil(len(window) / chunk_size))]).unbind(1)
     speed = (torch.hypot(x, y) / (args.flow_scale * math.sqrt(2) * size)).clamp(max=1)[:, None]
     hue = torch.atan2(y, x) * (3 / math.pi)  # in sixths of a turn
     shade = torch.stack([(hue + offset) % 6 for offset in (5, 3, 1)], dim=1)

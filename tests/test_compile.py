@@ -1,5 +1,6 @@
 """--compile, the default on a GPU: each stage is one graph that Inductor can lower, and a failure costs no run."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -81,7 +82,8 @@ def test_each_stage_is_one_graph_that_inductor_lowers(script, preset, flags, tas
     planted.write(Path("data"), train=4, test=2, size=TASKS[task].image_size if task in TASKS else 32)
     preset_runs.run(script, preset, task, f"--compile {flags}")
     stages = read_json(next(Path("runs").rglob("seed1/result.json")))["stages"]
-    assert len(graphs) == len({stage.partition("-round")[0] for stage in stages})  # the rounds share their graphs
+    # The rounds of relabelling share their graphs, and so do the starts of the slots.
+    assert len(graphs) == len({re.sub(r"-round.*|(?<=slots)-.*", "", stage) for stage in stages})
 
 
 def test_in_tests_a_failure_is_an_error(data_dir, monkeypatch):

@@ -31,7 +31,7 @@ GOLDEN = Path(__file__).with_name("golden_losses.json")  # as a304826 computes t
 UNTUNED = {  # the flags of docs/upgrading.md, for the tasks of these cases
     "masklam": "--lam-lr 0.003 --lam-weight-decay None",
     "laom_labels": "--lam-lr 0.006 --lam-weight-decay 1 --max-offset 1",
-    "laof": "--lam-lr 0.006 --lam-weight-decay 0.5",
+    "laof": "--lam-lr 0.006 --lam-weight-decay 0.5 --raft-size 128",
 }
 
 
