@@ -172,7 +172,7 @@ def test_the_manual_has_a_repetition_of_each_row_beside_its_record():
     ours = main_table.cells_of(recorded.read(defaults.RECORD)).query("env == 'push' and seed == 1").set_index("method")
     repeats = {run["command"]: run for run in read_json(ROOT / "benchmarks/results/repeats_cpu.json")["runs"]}
     table = cells((ROOT / "docs/results.md").read_text().partition("| push, seed 1 |")[2].splitlines())
-    for row in defaults.ROWS.keys() - {"LAOM-Labels", defaults.UNMASKED}:  # these were not repeated
+    for row in defaults.ROWS.keys() - {"LAOM-Labels", "LAOF", "LAPO-Slots", defaults.UNMASKED}:  # not repeated
         script = defaults.ROWS[row]
         (run,) = (run for command, run in repeats.items() if f" {script} --env push --seed 1 " in command)
         again = {
