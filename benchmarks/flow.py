@@ -30,7 +30,7 @@ from common.sim.experts import load_expert
 from common.tasks import is_meta_world
 
 SIZE = 64
-RAFT_SIZE = 256  # the default --raft-size of laof.py
+RAFT_SIZE = 128  # the smallest it accepts; laof.py takes it with --quick
 STEPS = 50  # per episode
 STRIDE = 10  # steps between two measured transitions
 RENDERS = ("clean", "distractor")
