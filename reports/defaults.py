@@ -140,8 +140,25 @@ def table(runs: pd.DataFrame) -> str:
     return escape_table(cells, escape_markdown).to_markdown(index=False, disable_numparse=True)
 
 
+def dataset_warnings(runs: pd.DataFrame) -> list[str]:
+    """A line for each dataset of these runs that has other settings than today's preset, and so than our record."""
+    make_dataset = importlib.import_module("make_dataset")
+    lines = []
+    for env, data in sorted(set(zip(runs.env, runs.data))):
+        today = make_dataset.settings_of(make_dataset.defaults(env, False, True))
+        del today["backgrounds"], today["davis_dir"]  # all these runs have synthetic backgrounds
+        stored = {name.removeprefix("data."): value for name, value in json.loads(data).items()}
+        if other := {name: value for name, value in stored.items() if today.get(name, value) != value}:
+            lines.append(
+                f"warning: the dataset of {env} has {' '.join(make_dataset.as_flags(other))}, so its rows do not "
+                "compare with our record. A new --data-dir and --runs-dir get today's preset."
+            )
+    return lines
+
+
 def summary(runs_dir: Path, envs: list[str]) -> str:
     """The table of a folder's runs on these tasks, and that of our record on the same ones."""
     runs = read(runs_dir, envs)
     ours = policies(recorded.read(RECORD), list(runs.env))
-    return "\n\n".join([table(runs), *(["Our record:", table(ours)] if len(ours) else []), LEGEND])
+    record = ["Our record:", table(ours)] if len(ours) else []
+    return "\n\n".join([table(runs), *dataset_warnings(runs), *record, LEGEND])

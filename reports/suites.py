@@ -83,4 +83,5 @@ def summary(runs_dir: Path, envs: Sequence[str], rows: Sequence[str]) -> str:
     if cells.empty:
         raise UserError(f"{runs_dir} has no finished runs of {', '.join(rows)} on these tasks; add --jobs to run them")
     ours = recorded_cells(recorded.read(defaults.RECORD), list(cells.env))
-    return "\n\n".join([table(cells), *(["Our record:", table(ours)] if len(ours) else []), LEGEND])
+    record = ["Our record:", table(ours)] if len(ours) else []
+    return "\n\n".join([table(cells), *defaults.dataset_warnings(cells), *record, LEGEND])

@@ -99,6 +99,19 @@ def test_the_table_averages_all_seeds_of_a_command_and_nothing_else(capsys):
         printed(capsys, table=True, env=["reach"])
 
 
+@pytest.mark.parametrize("experiment", ["defaults", "suites"])
+def test_a_dataset_of_an_earlier_preset_gets_a_warning_beside_our_record(experiment, capsys):
+    def warnings(**settings):
+        write_run("masklam", 1, {"trained": {"nmse": 0.3}, "policy-4000": {"return": 50}}, "hopper-hop")
+        (path,) = Path("runs").glob("**/args.json")
+        write_json(path, read_json(path) | {f"data.{name}": value for name, value in settings.items()})
+        return [line for line in printed(capsys, experiment, table=True) if line.startswith("warning")]
+
+    assert warnings(episode_length=150, pushes=1.0, davis_dir="elsewhere") == []
+    (line,) = warnings(episode_length=250)
+    assert "hopper-hop has --episode-length 250, so its rows do not compare with our record" in line
+
+
 def test_the_record_takes_only_plain_commands_and_stands_beside_a_users_row(capsys, monkeypatch):
     monkeypatch.setattr(recorded, "fingerprint", lambda data_dir, env: "frames")
     monkeypatch.setattr(defaults, "RECORD", Path("record.json"))
