@@ -40,7 +40,7 @@ try:  # Our additions, such as --laptop. They are off by default, and this scrip
     from laptop_recipe.methods import LapoRecipe as Recipe
 except ModuleNotFoundError:
     from common.no_recipe import NoRecipe as Recipe
-recipe = Recipe(edition=2)
+recipe = Recipe(edition=3)
 
 
 @dataclass

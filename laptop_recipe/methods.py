@@ -16,7 +16,7 @@ from torch import Tensor, nn
 from common.arguments import given_fields
 from common.cli import UserError, has_switch
 from laptop_recipe import blocks, cloning, edits, flags, laof_networks, networks, policy, presets, probes
-from laptop_recipe.editions import first_edition
+from laptop_recipe.editions import first_edition, second_edition
 from laptop_recipe.keypoint_flow import Keypoints, KeypointWarp
 from laptop_recipe.overrides import build
 from laptop_recipe.part_motion import PartMotion
@@ -28,6 +28,7 @@ class Recipe:
 
     edition: that of the script. A copy keeps its number, and so its flags and its preset.
         2 added the settings by task, and has other presets of LAOM-Labels, LAOF and LAPO-Slots.
+        3 has other presets of LAOM-Labels and LAPO-Slots on the Control Suite.
     """
 
     edition = 1
@@ -48,6 +49,8 @@ class Recipe:
             self.Flags = flags.with_flags(self.Flags, *self.added_flags)
         else:
             self.tables = first_edition(self.tables)
+        if edition == 2:
+            self.tables = second_edition(self.tables)
 
     def preset(self, env: str, argv: Sequence[str] = ()) -> dict[str, Any]:
         """What --laptop changes on a task. argv: the words of the command, if there is one."""

@@ -74,7 +74,8 @@ LAPO.tuned["dmw"] = {"lam_lr": 0.003, "lam_weight_decay": 1.0, "warp": False, "m
 LAOM = Preset({"frame_codes": True, "lam_size": 64, "idm_scale": 2, "head_dim": 256, "augment": False})
 LAOM.lam |= {"max_offset": USUAL_OFFSET, "lam_labels": 20_000, "label_weight": 50.0, "target_rate": 0.02}
 LAOM.lam |= {"batch_size": 32, "lam_lr": 6e-3, "lam_warmup": 0.05, "lam_weight_decay": 0.3}
-LAOM.tuned = {"dcs": {"lam_lr": 0.003, "lam_weight_decay": 1.0}, "dmw": {"lam_lr": 0.01, "lam_weight_decay": 1.0}}
+# The grid had only the decoder's labels. With 20,000, another of its points does better on the Control Suite.
+LAOM.tuned = {"dcs": {"lam_lr": 0.01, "lam_weight_decay": 0.1}, "dmw": {"lam_lr": 0.01, "lam_weight_decay": 1.0}}
 LAOM.suites = {"dcs": {"lam_updates": 1800, "lam_labels": 20_000}, "dmw": {"lam_updates": 1000, "lam_labels": 20_000}}
 
 LAOF = Preset({"warp": True, "frame_codes": True, "lam_size": 64, "idm_scale": 1, "world_model_width": 8})
@@ -88,6 +89,7 @@ SLOTS.lam |= {"standardize_features": True, "num_slots": 4, "slot_dim": 64, "ren
 SLOTS.lam |= {"slots_updates": 4500, "slots_lr": 2e-3, "slots_warmup": 50, "slots_clip": math.inf, "lam_labels": 5000}
 SLOTS.lam |= {"lam_dim": 256, "lam_updates": 640, "lam_lr": 1e-3, "latent_gelu": True, "gelu_mlp": False}
 SLOTS.lam |= {"slots_starts": 6}
-# On Meta-World the grid's best learning rate is 0.03, but the actions that are decoded from that z are far worse.
-SLOTS.tuned = {"dcs": {"lam_lr": 0.003, "lam_weight_decay": 0.1}, "dmw": {"lam_lr": 3e-4, "lam_weight_decay": 0.03}}
+# The grid chose higher learning rates by its probes, but the actions that are decoded from those z are worse.
+SLOTS.tuned["dcs"] = {"lam_lr": 3e-4, "lam_weight_decay": 0.1, "latent_gelu": False}
+SLOTS.tuned["dmw"] = {"lam_lr": 3e-4, "lam_weight_decay": 0.03}
 SLOTS.suites = {"dcs": {"lam_labels": 4000, "cache_gb": 5.0}, "dmw": {"lam_labels": 2000}}  # room for 50,000 frames

@@ -51,7 +51,7 @@ DCS_LAM_LABELS = {"LAOM-Labels": 20_000, "LAPO-Slots": 5000}  # more than the de
 RECORDED_FLAGS = {  # where the benchmark and the grid differ from the presets
     "LAOM-Labels": "--max-offset 1",
     "LAOF": "--raft-size 128 --raft-iterations 2",
-    "LAPO-Slots": "--slots-starts 1 --slots-updates 1500",
+    "LAPO-Slots": "--slots-starts 1 --slots-updates 1500 --latent-gelu",
 }
 TUNED = ["LAPO", "LAOM-Labels", "LAOF", "LAPO-Slots", "MaskLAM"]  # their best points are their presets
 OPTIMIZER = re.compile(r" --variant \S+( --lam-lr \S+ --(lam-)?weight-decay \S+)?")  # as the plan adds it to a command

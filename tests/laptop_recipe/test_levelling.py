@@ -13,6 +13,7 @@ import planted
 import pytest
 import tiny_runs
 import torch
+from checkout import ROOT
 from preset_runs import METHODS
 
 import masklam
@@ -210,6 +211,17 @@ def test_a_copy_of_the_first_edition_keeps_its_flags_and_its_preset(tmp_path):
         assert not vars(args).keys() & {"raft_size", "slots_starts"}
     assert runpy.run_path(str(checkout / "lapo_slots.py"))["defaults"]("push", False, True).lam_lr == 0.03
     assert masklam.defaults("walker-run", False, True).max_offset == 1
+
+
+@pytest.mark.parametrize("release", ["2b0861e", "742a9c4"])
+def test_copies_of_the_first_two_editions_keep_their_stage_1_on_the_control_suite(release, tmp_path):
+    def presets_of(checkout):
+        scripts = ("laom_labels.py", "lapo_slots.py")
+        laom, slots = (runpy.run_path(str(checkout / name))["defaults"]("hopper-hop", False, True) for name in scripts)
+        return laom.lam_lr, laom.lam_weight_decay, slots.lam_lr, slots.latent_gelu
+
+    assert presets_of(old_versions.export(release, tmp_path)) == (0.003, 1.0, 0.003, True)
+    assert presets_of(ROOT) == (0.01, 0.1, 3e-4, False)
 
 
 @pytest.mark.parametrize("table", ["LAPTOP_LAM", "LAPTOP_SUITES"])
