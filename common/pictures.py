@@ -104,20 +104,27 @@ def contact_sheet(path: Path, *datasets: Dataset) -> None:
 
 
 def curves(path: Path, metrics: list[dict[str, Any]]) -> None:
-    """Draws every number that was logged more than once over the updates, from the lines of metrics.jsonl."""
+    """Draws every number that was logged more than once over the updates, from the lines of metrics.jsonl.
+
+    Stages that differ only in a number, such as policy-1000 and policy-4000, share their panels.
+    """
     if not metrics:
         return
     numbers = pd.DataFrame(metrics).drop(columns="time").melt(["stage", "step"]).dropna()
-    series = [(names, lines) for names, lines in numbers.groupby(["stage", "variable"], sort=False) if len(lines) > 1]
+    numbers = numbers[numbers.duplicated(["stage", "variable"], keep=False)]
+    series = list(numbers.groupby([numbers.stage.str.replace(r"-\d+$", "-N", regex=True), "variable"], sort=False))
     if not series:
         return
     rows = -(-len(series) // 4)
     figure, axes = plt.subplots(rows, 4, figsize=(14.4, 2.6 * rows), squeeze=False)
     for axis in axes.flat[len(series) :]:
         axis.set_visible(False)
-    for axis, (names, lines) in zip(axes.flat, series):
-        axis.plot(lines["step"], lines["value"])
-        axis.set(title=" ".join(names), xlabel="update")
+    for axis, ((stages, name), lines) in zip(axes.flat, series):
+        for stage, line in lines.groupby("stage", sort=False):
+            axis.plot(line["step"], line["value"], label=stage)
+        if is_shared := len(axis.lines) > 1:
+            axis.legend(fontsize="x-small")
+        axis.set(title=f"{stages if is_shared else stage} {name}", xlabel="update")
         axis.grid(alpha=0.3)
     figure.subplots_adjust(hspace=0.6, wspace=0.3)
     save(figure, path)

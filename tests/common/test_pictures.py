@@ -17,3 +17,16 @@ def test_a_name_without_an_image_format_is_refused_in_one_line(tmp_path, name):
 def test_the_suffix_chooses_the_format_in_either_case(tmp_path):
     FIGURES["save"](pictures.plt.figure(), tmp_path / "figure.PDF")
     assert (tmp_path / "figure.PDF").read_bytes().startswith(b"%PDF")
+
+
+def test_numbered_stages_share_the_panels_of_their_curves(monkeypatch):
+    figures = []
+    monkeypatch.setattr(pictures, "save", lambda figure, _: figures.append(figure))
+    stages = ["slots-1", "slots-2", "slots", "decoder-500"]
+    metrics = [{"stage": stage, "step": step, "time": 0, "loss": len(stage)} for stage in stages for step in (1, 2)]
+    FIGURES["curves"]("curves.png", [*metrics, {"stage": "slots", "step": 2, "time": 0, "logged_once": 1}])
+    assert {axis.get_title(): [line.get_label() for line in axis.lines] for axis in figures[0].axes if axis.lines} == {
+        "slots-N loss": ["slots-1", "slots-2"],
+        "slots loss": ["slots"],
+        "decoder-500 loss": ["decoder-500"],
+    }
