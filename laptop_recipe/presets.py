@@ -42,7 +42,7 @@ class Preset:
     """A method's tables for stage 1. Recordings belong to no suite, so they get only `lam`."""
 
     lam: Table = field(default_factory=dict)
-    tuned: dict[str, Table] = field(default_factory=dict)  # by suite, the best point of reproduce.py grid
+    tuned: dict[str, Table] = field(default_factory=dict)  # by suite, what won the method's tuning
     suites: dict[str, Table] = field(default_factory=dict)
     tasks: dict[str, Table] = field(default_factory=dict)
 
