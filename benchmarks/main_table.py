@@ -41,9 +41,19 @@ class Args:
 
 
 def cells_of(runs: pd.DataFrame, envs: Sequence[str] = defaults.ENVS) -> pd.DataFrame:
-    """The policies of the plain commands, from the rows of `read_runs` or of a record."""
-    cells = defaults.with_usual_labels(defaults.policies(with_one_preset(runs), [*envs]))
-    return cells[cells.method.isin(defaults.ROWS)] if len(cells) else cells
+    """The policies of the plain commands, from the rows of `read_runs` or of a record.
+
+    A task keeps its runs with an earlier preset until every row has run with today's.
+    """
+
+    def plain(runs: pd.DataFrame) -> pd.DataFrame:
+        cells = defaults.with_usual_labels(defaults.policies(runs, [*envs]))
+        return cells[cells.method.isin(defaults.ROWS)] if len(cells) else cells
+
+    is_earlier = runs.notes.map(lambda notes: defaults.EARLIER in notes)
+    todays = plain(runs[~is_earlier])
+    repeated = [env for env, cells in todays.groupby("env") if cells.method.nunique() == len(defaults.ROWS)]
+    return plain(with_one_preset(runs[~(is_earlier & runs.env.isin(repeated))]))
 
 
 def with_one_preset(runs: pd.DataFrame) -> pd.DataFrame:

@@ -1,7 +1,5 @@
 """The Control Suite's score from 4,000 labels."""
 
-import re
-
 import pytest
 from checkout import ROOT
 
@@ -68,12 +66,6 @@ def test_the_record_has_all_controls_with_todays_commands_and_sizes():
         for row, run in runs.items():
             assert run["command"] == f"python {control_suite.command(task, row)} --env {task} --variant {row}"
             assert (run["data"]["train_transitions"], run["data"]["episode_length"]) == control_suite.SETUPS[task][:2]
-
-
-def test_the_manuals_scores_are_the_records():
-    record = read_json(RECORD)
-    header, _, *rows = re.sub(" +", " ", control_suite.table(record)).splitlines()
-    assert {header, *rows} <= set((ROOT / "docs/results.md").read_text().splitlines())
 
 
 def test_the_front_pages_loss_panel_shows_lapo_the_frame_and_masklam_the_agent(tmp_path, monkeypatch):

@@ -181,6 +181,22 @@ def test_the_manual_has_the_recorded_plain_commands():
     assert [row for row in cells(readme.splitlines()) if len(row) == 6] == cells(means.splitlines())
 
 
+def test_the_manual_has_the_recorded_cheetahs_with_davis():
+    runs = read_json(ROOT / "benchmarks/results/davis_cpu.json")["runs"]
+    plain = "--env cheetah-run --mask-source sam --laptop"
+    scripts = ("masklam.py", "lapo.py", "-m baselines.idm")
+    assert [run["command"] for run in runs] == [f"python {script} {plain}" for script in scripts]
+    assert {run["data"]["backgrounds"] for run in runs} == {"davis"}
+
+    expert, figures = TASKS["cheetah-run"].expert_score, []
+    for policy in (run["policy-4000"] for run in runs):
+        margin = policy["return_ci95"][1] - policy["return"]
+        figures.append(f"{policy['return'] / expert:.2f} ± {margin / expert:.2f}")
+    figures += [f"{run['trained']['nmse']:.3f}" for run in runs[:2]]
+    line = (ROOT / "docs/results.md").read_text().partition("**With DAVIS backgrounds**")[2].splitlines()[0]
+    assert re.findall(r"\d\.\d+(?: ± \d\.\d+)?", line) == figures
+
+
 def test_the_manual_has_a_repetition_of_each_row_beside_its_record():
     ours = main_table.cells_of(recorded.read(defaults.RECORD)).query("env == 'push' and seed == 1").set_index("method")
     repeats = {run["command"]: run for run in read_json(ROOT / "benchmarks/results/repeats_cpu.json")["runs"]}
@@ -225,7 +241,7 @@ def test_the_row_without_masks_is_not_averaged_with_masklam():
     assert list(suites.recorded_cells(runs).score) == [0.9]
 
 
-def test_a_column_keeps_its_earlier_preset_while_the_record_has_such_runs():
+def test_a_column_keeps_its_earlier_preset_until_every_row_has_todays(monkeypatch):
     write_run("masklam", 1, {"trained": {"nmse": 0.1}, "policy-2000": {"success_rate": 0.1}})
     write_run("masklam", 2, {"trained": {"nmse": 0.2}, "policy-2000": {"success_rate": 0.2}})
     write_run("masklam", 2, {"trained": {"nmse": 0.3}, "policy-2000": {"success_rate": 0.3}}, "pick-place")
@@ -234,6 +250,10 @@ def test_a_column_keeps_its_earlier_preset_while_the_record_has_such_runs():
     shown = main_table.cells_of(runs)
     assert dict(zip(shown.score, shown.env)) == {0.1: "push", 0.3: "pick-place"}
     assert sorted(suites.recorded_cells(runs).score) == [0.2, 0.3]
+
+    monkeypatch.setattr(defaults, "ROWS", {"MaskLAM": "masklam.py"})
+    shown = main_table.cells_of(runs)
+    assert dict(zip(shown.score, shown.env)) == {0.2: "push", 0.3: "pick-place"}
 
 
 def test_suites_has_three_methods_on_all_tasks_and_three_seeds_on_those_of_the_main_table(capsys):
