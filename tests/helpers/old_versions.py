@@ -26,6 +26,7 @@ RELEASES += ("6ae332b", "8cb6b29", "f02d3ba", "83420d9", "a2f1290", "003751e", "
 RELEASES += ("16d6407", "b020399", "ba11074", "a304826", "20eec54", "d052d40", "a14264c", "01d50ab", "6c7bc32")
 RELEASES += ("8064487", "c964704", "1efd0e5", "c7f2a19", "49c9b9c", "348f0d9", "43779bb", "d0384c1", "5ad4e50")
 RELEASES += ("283c5ff", "bd034ec", "edd13b6", "12b2e3c", "279f6d5", "a9f73c5", "2b0861e", "742a9c4", "3c6bdeb")
+RELEASES += ("b5cffba",)
 FORMATS = ("b38537d", "a532457", "6f4c371", "83420d9", "a304826", "49c9b9c", RELEASES[-1])  # and the last release
 DATASET = f"--quick --image-size {SIZE} --episode-length 6 --train-transitions 18 --test-transitions 12 --workers 1"
 TINY = (
