@@ -80,6 +80,19 @@ def test_the_flags_of_the_former_preset_give_it(script, env, released):
     assert all(each in (ROOT / "docs/upgrading.md").read_text() for each in (FORMER_LAM | UNTUNED).values())
 
 
+def test_the_manuals_flags_give_the_preset_of_0_40_0(tmp_path):
+    checkout = old_versions.export("2b0861e", tmp_path)
+    section = (ROOT / "docs/upgrading.md").read_text().partition("## The preset of 0.40.0")[2]
+    data, cheetah, policy, offset, laom, laof, slots = re.findall(r"`(--[^`]* [^`]*)`", section)[:7]
+    own = {"lapo": offset, "masklam": offset, "laom_labels": laom, "laof": laof, "lapo_slots": slots}
+    for env, noise in {"cheetah-run": cheetah, "hopper-hop": ""}.items():
+        words = {script: f"{policy} {own.get(script, '')}" for script in (*own, "baselines.bc", "baselines.idm")}
+        for script, given in (words | {"make_dataset": f"{data} {noise}"}).items():
+            former = runpy.run_path(str(checkout / f"{script.replace('.', '/')}.py"))["defaults"](env, False, True)
+            today = parsed(importlib.import_module(script), env, given.split())
+            assert {name: getattr(today, name) for name in vars(former)} == vars(former), script
+
+
 @pytest.mark.parametrize("env", ENVS)
 def test_a_released_dataset_keeps_its_settings_unless_a_flag_asks_for_others(env, released, tmp_path, monkeypatch):
     former = make_dataset.settings_of(released("make_dataset")["defaults"](env, False, True))
