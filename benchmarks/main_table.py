@@ -133,7 +133,7 @@ def draw(cells: pd.DataFrame, path: Path) -> None:
             axis.tick_params(labelbottom=True)
             axis.tick_params("y", length=0, pad=36)  # which leaves room for the means
             axis.spines[["top", "right"]].set_visible(False)
-        axes[0].set_yticks(range(len(names)), [NAMES.get(row, row) for row in names])
+        axes[0].set_yticks(range(len(names)), [NAMES.get(row, row).replace(" (", "\n(") for row in names])
     largest = cells[list(AXES)].max(axis=None)
     grid[0, 0].set(xticks=[0, 0.5, 1], xlim=(0, max(1, largest) + 0.05))
     pictures.save(figure, path)

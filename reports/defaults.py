@@ -32,7 +32,12 @@ ROWS = {
     "BC": "baselines.bc",
     "IDM": "baselines.idm",
 }
-NAMES = {"BC": "behavior cloning", "IDM": "supervised IDM", UNMASKED: "MaskLAM without masks"}
+NAMES = {
+    "LAOM-Labels": "LAOM-Labels (20,000 labels in stage 1)",
+    UNMASKED: "MaskLAM without masks",
+    "BC": "behavior cloning",
+    "IDM": "supervised IDM",
+}
 PAPER_NAMES = {"MaskLAM": "MaskLAM@SAM"}
 LABELS = {"dcs": 4000, "dmw": 2000}  # those of --laptop
 GIGABYTES = 1.6  # of the largest dataset, with its masks

@@ -1,6 +1,5 @@
 """reproduce.py defaults: the scripts' plain commands, and their table."""
 
-import functools
 import importlib
 import json
 import re
@@ -8,7 +7,6 @@ import sys
 from pathlib import Path
 
 import pytest
-import tyro
 from checkout import ROOT
 
 import make_dataset
@@ -129,25 +127,13 @@ def test_the_record_takes_only_plain_commands_and_stands_beside_a_users_row(caps
     assert ours[1:] == [["push", "MaskLAM", "2,000", "1", "0.300", "0.100", "0.50"]]
 
 
-@functools.cache
-def recorded_preset(module, env, is_earlier):
-    """Today's preset, or that of 0.40.0 by the flags that docs/upgrading.md gives for it."""
-    section = (ROOT / "docs/upgrading.md").read_text().partition("## The preset of 0.40.0")[2].partition("\n## ")[0]
-    data, cheetah, policy, offset, laom, laof, slots = re.findall(r"`(--[^`]* [^`]*)`", section)[:7]
-    own = {"lapo": offset, "masklam": offset, "laom_labels": laom, "laof": laof, "lapo_slots": slots}
-    words = " ".join([policy, own.get(module.__name__, "")])
-    if module is make_dataset:
-        words = f"{data} {cheetah}" if env == "cheetah-run" else data
-    return tyro.cli(module.Args, default=module.defaults(env, False, True), args=words.split() * is_earlier)
-
-
-def test_the_recorded_runs_have_the_settings_that_the_manual_gives():
+def test_the_recorded_runs_have_todays_preset():
     for run in read_json(defaults.RECORD)["runs"]:
         module = importlib.import_module(
             f"baselines.{run['script']}" if run["script"] in ("bc", "idm") else run["script"]
         )
-        is_earlier = defaults.EARLIER in run["notes"]
-        today = json.loads(json.dumps(vars(recorded_preset(module, run["env"], is_earlier)), default=str))
+        args = module.defaults(run["env"], False, True)
+        today = json.loads(json.dumps(vars(args), default=str))
         finite = {
             flag: value
             for flag, value in run["defaults"].items()
@@ -156,11 +142,17 @@ def test_the_recorded_runs_have_the_settings_that_the_manual_gives():
         assert "policy-updates" in finite and finite == {flag: today[flag.replace("-", "_")] for flag in finite}
         flags = [*run["defaults"], *(setting.partition("=")[0] for setting in run["settings"])]  # of an ablation too
         given = {"env", "seed", "laptop", "mask_source"} | {flag.replace("-", "_") for flag in flags}
-        preset, bare = fixed_settings(recorded_preset(module, run["env"], is_earlier)), vars(module.Args())
+        preset, bare = fixed_settings(args), vars(module.Args())
         assert all(value == bare[name] for name, value in preset.items() if name not in given)  # added since the run
-        data = make_dataset.settings_of(recorded_preset(make_dataset, run["env"], is_earlier))
+        data = make_dataset.settings_of(make_dataset.defaults(run["env"], False, True))
         stored = {name.removeprefix("data."): value for name, value in json.loads(run["data"]).items()}
         assert stored["train_transitions"] and all(data[name] == stored[name] for name in data.keys() & stored.keys())
+
+
+def test_the_row_of_laom_labels_names_the_labels_of_its_stage_1():
+    (labels,) = {importlib.import_module("laom_labels").defaults(env, False, True).lam_labels for env in defaults.ENVS}
+    table = main_table.table(main_table.cells_of(recorded.read(defaults.RECORD)))
+    assert f"| LAOM-Labels ({labels:,} labels in stage 1) |" in table
 
 
 @pytest.mark.parametrize(
