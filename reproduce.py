@@ -39,7 +39,7 @@ from common.missing_data import FALLBACK, data_dir_of, is_chosen, is_users, pres
 from common.system import cpu_count
 from common.tasks import TASKS
 from reports import default_claims, defaults, overnight, protocol, protocol_results, recorded, suites
-from reports.flags import DATA_SCRIPTS, SOURCES, by_field, check_flags, flags_for, value_of
+from reports.flags import DATA_SCRIPTS, SOURCES, by_field, check_flags, check_single_values, flags_for, value_of
 from reports.jobs import Step, check_gpus, job_limits, run_plan
 from reports.jobs import run_here as run_here
 from reports.jobs import shared as shared
@@ -53,6 +53,7 @@ from reports.summary import summary
 
 ON_PRESETS = ("defaults", "suites", "claims")  # these have the datasets and folders of a script's plain command
 OUR_EXPERIMENTS = (*protocol.EXPERIMENTS, *ON_PRESETS)
+SINGLE_VALUED = ("seeds", "backgrounds", "data_dir", "runs_dir", "jobs", "trackers")
 
 
 @dataclass
@@ -450,6 +451,13 @@ def laptop_defaults(args: Args) -> Args:
     )
 
 
+def parse(words: list[str]) -> tuple[Args, list[str]]:
+    """The arguments of a command line, and the further words, which go to the scripts."""
+    args, further = tyro.cli(Args, args=words, description=__doc__, return_unknown_args=True)
+    check_single_values(words, SINGLE_VALUED, args.experiment)
+    return args, further
+
+
 def main(args: Args, further: list[str]) -> None:
     convert_paths(args)
     if args.experiment in OUR_EXPERIMENTS and not args.laptop:
@@ -505,4 +513,4 @@ def main(args: Args, further: list[str]) -> None:
 
 if __name__ == "__main__":
     start_script()
-    main(*tyro.cli(Args, description=__doc__, return_unknown_args=True))
+    main(*parse(sys.argv[1:]))

@@ -106,6 +106,19 @@ def check_flags(scripts: Collection[str], words: Sequence[str]) -> None:
             raise UserError(f"{word.partition('=')[0]} is no flag of {' or '.join(scripts)}{hint}")
 
 
+def check_single_values(words: Sequence[str], fields: Collection[str], positional: str) -> None:
+    """UserError if a command line gives a second value to one of these fields, as in --seeds 1 2.
+
+    The parser leaves that value over, and the scripts would read it as part of another flag.
+    """
+    for place, word in enumerate(words):
+        if word.startswith("--") and field_name(word) in fields:
+            end = place + (1 if "=" in word else 2)
+            if end < len(words) and not words[end].startswith("-") and words[end] != positional:
+                hint = "; --seeds N runs seeds 1 to N" if field_name(word) == "seeds" else ""
+                raise UserError(f"{' '.join(words[place : end + 1])}: this flag takes one value{hint}")
+
+
 def flags_for(script: str, scripts: Iterable[str], words: Sequence[str]) -> tuple[list[str], list[str]]:
     """The words for `script`, and the flags left out with their values because only others of `scripts` have them.
 

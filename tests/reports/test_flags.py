@@ -4,7 +4,6 @@ import re
 from pathlib import Path
 
 import pytest
-import tyro
 
 import reproduce
 from common.cli import UserError
@@ -33,7 +32,7 @@ def plan(tmp_path, monkeypatch, capsys):
 
     def commands(flags: str) -> dict[str, str]:
         words = f"main-table --env push --seeds 1 --dry-run {flags}".split()
-        reproduce.main(*tyro.cli(reproduce.Args, args=words, return_unknown_args=True))
+        reproduce.main(*reproduce.parse(words))
         return dict(re.findall(r"python (?:-m )?(\w+)([^&\n]*)", capsys.readouterr().out))
 
     return commands
@@ -80,3 +79,14 @@ def test_a_script_without_the_preset_does_not_run_at_full_size(plan):
 def test_a_flag_for_data_that_exists_is_reported(data_dir, capsys):
     reproduce.main(reproduce.Args("main-table", ["planted"], ["LAPO"], data_dir=data_dir), ["--num-videos", "9"])
     assert "--num-videos 9 has no effect" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("typed", ["--seeds 2 3", "--seeds=2 3", "--jobs 1 2", "--runs-dir my runs"])
+def test_a_second_value_does_not_become_a_label_budget(typed, plan):
+    with pytest.raises(UserError, match=f"^{typed}: this flag takes one value"):
+        plan(f"--methods LAPO --num-labels 500 {typed}")
+
+
+def test_the_experiment_and_the_scripts_lists_may_follow_a_single_value():
+    args, further = reproduce.parse(["--seeds", "2", "clean", "--jobs=1", "--num-labels", "500", "1000"])
+    assert (args.experiment, args.seeds, args.jobs, further) == ("clean", 2, 1, ["--num-labels", "500", "1000"])
