@@ -6,6 +6,7 @@ import re
 import sys
 from pathlib import Path
 
+import pandas as pd
 import pytest
 from checkout import ROOT
 
@@ -189,23 +190,29 @@ def test_the_manual_has_the_recorded_cheetahs_with_davis():
     assert re.findall(r"\d\.\d+(?: ± \d\.\d+)?", line) == figures
 
 
-def test_the_manual_has_a_repetition_of_each_row_beside_its_record():
-    ours = main_table.cells_of(recorded.read(defaults.RECORD)).query("env == 'push' and seed == 1").set_index("method")
-    repeats = {run["command"]: run for run in read_json(ROOT / "benchmarks/results/repeats_cpu.json")["runs"]}
-    table = cells((ROOT / "docs/results.md").read_text().partition("| push, seed 1 |")[2].splitlines())
-    for row in defaults.ROWS.keys() - {"LAOM-Labels", "LAOF", "LAPO-Slots", defaults.UNMASKED}:  # not repeated
-        script = defaults.ROWS[row]
-        (run,) = (run for command, run in repeats.items() if f" {script} --env push --seed 1 " in command)
+def test_the_manual_has_every_repetition_beside_its_record():
+    record = recorded.read(defaults.RECORD)
+    ours = pd.concat([main_table.cells_of(record), suites.recorded_cells(record)]).query("seed == 1")
+    rows = defaults.ROWS.keys() - {defaults.UNMASKED}  # which was not repeated, and has MaskLAM's script
+    expected = []
+    for run in read_json(ROOT / "benchmarks/results/repeats_cpu.json")["runs"]:
+        env = run["data"]["env"]
+        (row,) = (row for row in rows if f" {defaults.ROWS[row]} --env " in run["command"])
+        first = ours[(ours.env == env) & (ours.method == row)].iloc[0]
+        labels = int(first.labels)
+        policy = run[f"policy-{labels}"]
         again = {
             "nmse": run.get("trained", {}).get("nmse"),
-            "action_nmse": run.get("decoder-2000", run.get("idm-2000", {})).get("nmse"),
-            "score": run["policy-2000"]["success_rate"],
+            "action_nmse": run.get(f"decoder-{labels}", run.get(f"idm-{labels}", {})).get("nmse"),
+            "score": policy.get("success_rate", policy["return"]) / TASKS[env].expert_score,
         }
         pairs = [
-            "" if again[name] is None else f"{ours[name][row]:.{digits}f}, {again[name]:.{digits}f}"
+            "" if again[name] is None else f"{first[name]:.{digits}f}, {again[name]:.{digits}f}"
             for name, digits in defaults.DIGITS.items()
         ]
-        assert [main_table.NAMES.get(row, row), *pairs] in table
+        expected.append([env, main_table.NAMES.get(row, row), *pairs])
+    (table,) = (part for part in (ROOT / "docs/results.md").read_text().split("\n\n") if "| task, seed 1 |" in part)
+    assert cells(table.splitlines())[1:] == expected
 
 
 def test_the_main_table_has_the_presets_labels_and_the_papers_values_and_says_when_an_interval_lacks_a_seed():
