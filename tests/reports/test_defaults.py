@@ -193,11 +193,13 @@ def test_the_manual_has_the_recorded_cheetahs_with_davis():
 def test_the_manual_has_every_repetition_beside_its_record():
     record = recorded.read(defaults.RECORD)
     ours = pd.concat([main_table.cells_of(record), suites.recorded_cells(record)]).query("seed == 1")
-    rows = defaults.ROWS.keys() - {defaults.UNMASKED}  # which was not repeated, and has MaskLAM's script
+    rows = defaults.ROWS.keys() - {defaults.UNMASKED}  # That row has MaskLAM's script.
     expected = []
     for run in read_json(ROOT / "benchmarks/results/repeats_cpu.json")["runs"]:
         env = run["data"]["env"]
         (row,) = (row for row in rows if f" {defaults.ROWS[row]} --env " in run["command"])
+        if "--no-loss-mask" in run["command"]:
+            row = defaults.UNMASKED
         first = ours[(ours.env == env) & (ours.method == row)].iloc[0]
         labels = int(first.labels)
         policy = run[f"policy-{labels}"]
@@ -213,6 +215,7 @@ def test_the_manual_has_every_repetition_beside_its_record():
         expected.append([env, main_table.NAMES.get(row, row), *pairs])
     (table,) = (part for part in (ROOT / "docs/results.md").read_text().split("\n\n") if "| task, seed 1 |" in part)
     assert cells(table.splitlines())[1:] == expected
+    assert {method for _, method, *_ in expected} == {main_table.NAMES.get(row, row) for row in defaults.ROWS}
 
 
 def test_the_main_table_has_the_presets_labels_and_the_papers_values_and_says_when_an_interval_lacks_a_seed():
