@@ -23,24 +23,24 @@ from typing import Any
 
 import tyro
 
+from common.action_columns import Column
 from common.arguments import convert_paths
 from common.cli import UserError, keep_settings, refuse_pointer, start_script
 from common.tasks import TASKS
-from compat import legacy
-from extras.action_columns import Column
-from importers.dataset import adding, content, identity, resume, write_dataset
-from importers.files import left_out
-from importers.readers import second_camera
-from importers.readers.arrays import Arrays, Hdf5, read_arrays
-from importers.readers.authors import (
+from lamtools.importers.dataset import adding, content, identity, resume, write_dataset
+from lamtools.importers.files import left_out
+from lamtools.importers.readers import second_camera
+from lamtools.importers.readers.arrays import Arrays, Hdf5, read_arrays
+from lamtools.importers.readers.authors import (
     Authors,
     import_published,
     keep_strength,
     published_columns,
 )
-from importers.readers.lerobot import Lerobot, read_lerobot
-from importers.readers.videos import Videos, read_videos
-from importers.recordings import SPLITS, Recording, Settings
+from lamtools.importers.readers.lerobot import Lerobot, read_lerobot
+from lamtools.importers.readers.videos import Videos, read_videos
+from lamtools.importers.recordings import SPLITS, Recording, Settings
+from lamtools.migrate import legacy
 
 SHARD_BYTES = 250e6
 NOT_KEPT = ("data_dir", "workers", "strength", "add", "inherited")  # flags that meta.json leaves out

@@ -22,13 +22,22 @@ from common import pictures
 from common.arguments import PRESETS, convert_paths
 from common.cli import UserError, start_script
 from common.installation import require_extra
-from reports import claims, overnight
-from reports.model_figures import strips, umap_plots
-from reports.page import Page, escape_markdown
-from reports.paper import SEEDS
-from reports.plots import ablation_bars, against_paper, line_plots
-from reports.runs import KNOWN, SWEEPS, read_runs, unfold, with_labels, with_lam_labels, with_settings, without_shared
-from reports.tables import LEGEND, compare, probe_warnings, score_tables
+from lamtools.experiments import claims, overnight
+from lamtools.experiments.model_figures import strips, umap_plots
+from lamtools.experiments.page import Page, escape_markdown
+from lamtools.experiments.paper import SEEDS
+from lamtools.experiments.plots import ablation_bars, against_paper, line_plots
+from lamtools.experiments.runs import (
+    KNOWN,
+    SWEEPS,
+    read_runs,
+    unfold,
+    with_labels,
+    with_lam_labels,
+    with_settings,
+    without_shared,
+)
+from lamtools.experiments.tables import LEGEND, compare, probe_warnings, score_tables
 from trained.loading import find_run
 
 

@@ -42,17 +42,24 @@ from common.arguments import convert_paths
 from common.cli import UserError, keep_settings, read_json, start_script, write_json
 from common.data import Dataset
 from common.run import get_device
-from extras import aligned
-from importers.masks.mask_import import import_masks
-from segmentation import sam
-from segmentation.carry import Carrier
-from segmentation.distill import train_student
-from segmentation.labelling import TrackingProgress, mask_files, missing_frames, with_sam, with_student, write_masks
-from segmentation.marks import FIRST_FRAME, Flags, parse_marks, parse_place, split_flags
-from segmentation.plan import Plan, from_file, from_marks, from_own_masks, keep_added_boxes
-from segmentation.preview import show_boxes
-from segmentation.prompts import Prompts, prompt_settings
-from segmentation.quality import (
+from lamtools.importers.masks.mask_import import import_masks
+from lamtools.robot import aligned
+from lamtools.segmentation import sam
+from lamtools.segmentation.carry import Carrier
+from lamtools.segmentation.distill import train_student
+from lamtools.segmentation.labelling import (
+    TrackingProgress,
+    mask_files,
+    missing_frames,
+    with_sam,
+    with_student,
+    write_masks,
+)
+from lamtools.segmentation.marks import FIRST_FRAME, Flags, parse_marks, parse_place, split_flags
+from lamtools.segmentation.plan import Plan, from_file, from_marks, from_own_masks, keep_added_boxes
+from lamtools.segmentation.preview import show_boxes
+from lamtools.segmentation.prompts import Prompts, prompt_settings
+from lamtools.segmentation.quality import (
     draw_doubtful,
     report,
     report_agreement,
@@ -60,9 +67,9 @@ from segmentation.quality import (
     report_motion,
     report_oversized,
 )
-from segmentation.student import load_student, save_student
-from segmentation.teacher import Teacher, choose_frames
-from segmentation.weights import MODEL, checkpoint_digest
+from lamtools.segmentation.student import load_student, save_student
+from lamtools.segmentation.teacher import Teacher, choose_frames
+from lamtools.segmentation.weights import MODEL, checkpoint_digest
 
 SPLITS = ("train", "test")
 DISTILL_SETTINGS = ("label_episodes", "label_frames", "student_updates", "seed")

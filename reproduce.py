@@ -38,18 +38,26 @@ from common.installation import python_command, require_extra
 from common.missing_data import FALLBACK, data_dir_of, is_chosen, is_users, preset_of
 from common.system import cpu_count
 from common.tasks import TASKS
-from reports import default_claims, defaults, overnight, protocol, protocol_results, recorded, suites
-from reports.flags import DATA_SCRIPTS, SOURCES, by_field, check_flags, check_single_values, flags_for, value_of
-from reports.jobs import Step, check_gpus, job_limits, run_plan
-from reports.jobs import run_here as run_here
-from reports.jobs import shared as shared
-from reports.jobs import visible_gpus as visible_gpus
-from reports.paper import ABLATIONS, DCS, DMW, EXTRA_METHODS, METHODS, SEEDS
-from reports.runs import read_runs
-from reports.slurm import JOB as JOB
-from reports.slurm import MAX_ARRAY_SIZE, submit_plan
-from reports.slurm import submit as submit
-from reports.summary import summary
+from lamtools.experiments import default_claims, defaults, overnight, protocol, protocol_results, recorded, suites
+from lamtools.experiments.flags import (
+    DATA_SCRIPTS,
+    SOURCES,
+    by_field,
+    check_flags,
+    check_single_values,
+    flags_for,
+    value_of,
+)
+from lamtools.experiments.jobs import Step, check_gpus, job_limits, run_plan
+from lamtools.experiments.jobs import run_here as run_here
+from lamtools.experiments.jobs import shared as shared
+from lamtools.experiments.jobs import visible_gpus as visible_gpus
+from lamtools.experiments.paper import ABLATIONS, DCS, DMW, EXTRA_METHODS, METHODS, SEEDS
+from lamtools.experiments.runs import read_runs
+from lamtools.experiments.slurm import JOB as JOB
+from lamtools.experiments.slurm import MAX_ARRAY_SIZE, submit_plan
+from lamtools.experiments.slurm import submit as submit
+from lamtools.experiments.summary import summary
 
 ON_PRESETS = ("defaults", "suites", "claims")  # these have the datasets and folders of a script's plain command
 OUR_EXPERIMENTS = (*protocol.EXPERIMENTS, *ON_PRESETS)

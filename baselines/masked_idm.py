@@ -21,7 +21,7 @@ from torch import Tensor, nn
 from baselines.skeleton import ActionDecoder, StridedEncoder, orthogonal_init, random_shift
 from common.cli import start_script, write_json
 from common.data import Dataset, open_split
-from extras import labels, pose
+from lamtools.robot import labels, pose
 
 OFFSETS = (0, -4, 2, 4, 8)  # frames, relative to t
 MAX_SIZE = 64  # pixels, to which larger frames are reduced

@@ -7,7 +7,7 @@ from collections.abc import Collection
 import cv2
 import numpy as np
 
-from extras.scene import DEGREES, DRIFT, GAIN, SHIFT, ZOOM, camera_move, warped
+from lamtools.robot.scene import DEGREES, DRIFT, GAIN, SHIFT, ZOOM, camera_move, warped
 
 KINDS = ("shift", "turn", "zoom", "gain", "drift")
 CAMERAS = {"none": (), **{kind: (kind,) for kind in KINDS}, "all": KINDS}

@@ -25,7 +25,7 @@ from common import pictures
 from common.cli import UserError, read_json, start_script, write_json
 from common.system import cpu_count
 from common.tasks import TASKS
-from reports.recorded import keep_both
+from lamtools.experiments.recorded import keep_both
 
 
 class Setup(NamedTuple):

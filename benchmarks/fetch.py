@@ -35,7 +35,7 @@ from common.cli import UserError, atomic_path, keep_settings, read_json, start_s
 from common.data import Dataset
 from common.intervals import rate_interval
 from common.video import write_h264
-from extras import labels
+from lamtools.robot import labels
 from trained.control import Controller
 
 FPS = 25

@@ -21,7 +21,7 @@ from common.cli import UserError, start_script
 from common.evaluation import episode_seed
 from common.pictures import plt
 from common.sim.envs import make_test_env
-from reports.model_figures import eigen_cam
+from lamtools.experiments.model_figures import eigen_cam
 from trained.control import Controller
 from trained.inference import TrainedRun
 

@@ -15,7 +15,7 @@ from baselines import idm
 from common.cli import read_json, start_script, write_json
 from common.data import Dataset
 from common.device import get_device
-from extras import labels
+from lamtools.robot import labels
 from trained.loading import load_weights
 
 

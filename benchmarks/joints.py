@@ -18,11 +18,11 @@ from matplotlib import pyplot as plt
 from matplotlib.backends.backend_agg import FigureCanvasAgg
 
 from benchmarks.animation import save
+from common import action_columns
 from common.cli import UserError, start_script
 from common.data import open_split
 from common.masks import unpack_masks
-from extras import action_columns
-from extras.column_probe import ColumnProbe
+from lamtools.robot.column_probe import ColumnProbe
 from trained.loading import load_run
 
 STRIDE = 2  # transitions per frame of the GIF

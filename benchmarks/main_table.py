@@ -18,11 +18,11 @@ from matplotlib.axes import Axes
 from common import pictures
 from common.cli import UserError, start_script
 from common.intervals import mean_interval
-from reports import claims, default_claims, defaults, recorded, suites
-from reports.averages import paper_numbers
-from reports.defaults import NAMES
-from reports.paper import SEEDS
-from reports.runs import read_runs, run_folders
+from lamtools.experiments import claims, default_claims, defaults, recorded, suites
+from lamtools.experiments.averages import paper_numbers
+from lamtools.experiments.defaults import NAMES
+from lamtools.experiments.paper import SEEDS
+from lamtools.experiments.runs import read_runs, run_folders
 
 COLORS = {"MaskLAM": "C0", "BC": "0.85", "IDM": "0.85"}
 AXES = {"score": "score (higher is better)", "nmse": "NMSE (lower is better)"}

@@ -34,13 +34,13 @@ from common.device import machine
 from common.masks import count_pixels, iou
 from common.sim.envs import DMWEnv, make_env
 from common.tasks import is_meta_world
-from segmentation import sam
-from segmentation.carry import Carrier
-from segmentation.labelling import with_student
-from segmentation.marks import Flags, parse_marks
-from segmentation.prompts import ROBOT_PARTS
-from segmentation.student import load_student
-from segmentation.weights import load_predictor
+from lamtools.segmentation import sam
+from lamtools.segmentation.carry import Carrier
+from lamtools.segmentation.labelling import with_student
+from lamtools.segmentation.marks import Flags, parse_marks
+from lamtools.segmentation.prompts import ROBOT_PARTS
+from lamtools.segmentation.student import load_student
+from lamtools.segmentation.weights import load_predictor
 
 CONTROL_SUITE = "--expert laom --camera-scale 0.1 --color-scale 0.1"
 DATASETS = {

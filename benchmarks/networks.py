@@ -23,7 +23,7 @@ import tyro
 from benchmarks import collect
 from common import pictures
 from common.cli import UserError, read_json, start_script, write_json
-from reports.paper import PAPER
+from lamtools.experiments.paper import PAPER
 
 ENV = "cheetah-run"
 METHODS = {"masklam": "MaskLAM@GT", "lapo": "LAPO"}

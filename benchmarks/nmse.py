@@ -24,8 +24,8 @@ from common import evaluation
 from common.cli import UserError, read_json, start_script, write_json
 from common.data import open_split
 from common.system import cpu_count
-from reports import overnight
-from reports.paper import DCS, DMW, PAPER
+from lamtools.experiments import overnight
+from lamtools.experiments.paper import DCS, DMW, PAPER
 from trained.loading import load_run
 
 DATA = f"make_dataset.py {overnight.DATA} --backgrounds davis --workers 1"

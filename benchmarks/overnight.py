@@ -13,11 +13,11 @@ import tyro
 
 from common.cli import start_script
 from common.tasks import TASKS, is_meta_world
-from reports import claims, overnight, recorded
-from reports.averages import over_seeds, paper_numbers
-from reports.paper import METHODS, SUITES
-from reports.plots import against_paper
-from reports.runs import in_order, read_runs, unfold, with_labels, without_shared
+from lamtools.experiments import claims, overnight, recorded
+from lamtools.experiments.averages import over_seeds, paper_numbers
+from lamtools.experiments.paper import METHODS, SUITES
+from lamtools.experiments.plots import against_paper
+from lamtools.experiments.runs import in_order, read_runs, unfold, with_labels, without_shared
 
 
 @dataclass

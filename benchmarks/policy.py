@@ -20,7 +20,7 @@ from common.cli import UserError, read_json, start_script, write_json
 from common.data import Dataset
 from common.system import core_minutes
 from common.tasks import TASKS
-from reports.paper import DCS, DMW, PAPER
+from lamtools.experiments.paper import DCS, DMW, PAPER
 
 # Short episodes show more starts, from which the agent has to get up or gain speed. Rollouts have the task's length.
 CONTROL_SUITE = "--seed 3 --episode-length 250 --train-transitions 120000 --test-transitions 5000"

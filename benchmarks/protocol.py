@@ -13,7 +13,7 @@ import tyro
 
 from benchmarks.collect import without_folders
 from common.cli import read_json, start_script, write_json
-from reports import protocol, protocol_results, recorded
+from lamtools.experiments import protocol, protocol_results, recorded
 
 
 @dataclass

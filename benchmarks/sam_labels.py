@@ -20,9 +20,9 @@ from benchmarks.records import origin
 from common.cli import read_json, start_script, write_json
 from common.data import Dataset
 from common.masks import iou, unpack_masks
-from segmentation.carry import Carrier
-from segmentation.plan import from_own_masks
-from segmentation.teacher import Teacher, choose_frames
+from lamtools.segmentation.carry import Carrier
+from lamtools.segmentation.plan import from_own_masks
+from lamtools.segmentation.teacher import Teacher, choose_frames
 
 RESOLUTION = 512  # the default of --distill
 

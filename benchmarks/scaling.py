@@ -23,7 +23,7 @@ from benchmarks.few_labels import run_logged
 from common import pictures
 from common.cli import UserError, read_json, start_script, write_json
 from common.tasks import TASKS
-from reports.paper import DCS, PAPER
+from lamtools.experiments.paper import DCS, PAPER
 
 DATA = f"{nmse.DATA} {nmse.CONTROL_SUITE} --seed 4 --episode-length 250 --test-transitions 5000"
 RUN = "masklam.py --laptop --mask-source sam --probe-size 1200 --eval-episodes 30"

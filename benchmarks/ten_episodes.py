@@ -27,8 +27,8 @@ from common.data import Dataset
 from common.installation import ROOT
 from common.system import cpu_count
 from common.tasks import is_meta_world
-from reports.paper import DMW, PAPER
-from segmentation.weights import download
+from lamtools.experiments.paper import DMW, PAPER
+from lamtools.segmentation.weights import download
 
 # The recipe was tuned on datasets with seeds 0 and 1, and on other rollouts.
 DATA = (

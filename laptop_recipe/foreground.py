@@ -20,7 +20,7 @@ from common.data import Dataset, normalise
 from common.masks import unpack_masks
 
 if TYPE_CHECKING:  # segmentation/ is imported on first use: a run of the paper's networks does not load it
-    from segmentation.student import Student
+    from lamtools.segmentation.student import Student
 
 COLOR_BINS = 16**3
 SCENERY_EPISODES, SCENERY_FRAMES = 100, 25  # in which colors are counted; frames of each episode
@@ -84,7 +84,7 @@ def with_masks_of(segmenter: Student, dataset: Dataset) -> Dataset:
 @functools.lru_cache(maxsize=1)
 def with_saved_masks(saved: Path, dataset: Dataset, device: torch.device) -> Dataset:
     """`with_masks_of` a run's saved segmenter, computed once for all its label budgets."""
-    from segmentation.student import load_student
+    from lamtools.segmentation.student import load_student
 
     return with_masks_of(load_student(saved, device), dataset)
 
@@ -102,7 +102,7 @@ class Foreground(nn.Module):
     scenery: Tensor
 
     def __init__(self) -> None:
-        from segmentation.student import Student
+        from lamtools.segmentation.student import Student
 
         super().__init__()
         # A placeholder for the weights of `fit` or a checkpoint. Orthogonal initialization fails on channels-last ones.
@@ -115,8 +115,8 @@ class Foreground(nn.Module):
 
         Distilled masks bring their segmenter. On others one is trained for at most `updates`, and kept at `saved`.
         """
-        from segmentation.distill import fit
-        from segmentation.student import Student, load_student, save_student
+        from lamtools.segmentation.distill import fit
+        from lamtools.segmentation.student import Student, load_student, save_student
 
         self.scenery.copy_(scenery(dataset))
         distilled = distilled_student(dataset)

@@ -21,9 +21,9 @@ from common.advice import mask_kind
 from common.cli import write_arrays, write_json
 from common.data import Dataset
 from common.tasks import is_meta_world
-from segmentation import labelling, prompts
-from segmentation.student import load_student
-from segmentation.weights import load_predictor
+from lamtools.segmentation import labelling, prompts
+from lamtools.segmentation.student import load_student
+from lamtools.segmentation.weights import load_predictor
 
 NOW = 2  # the place of frame t in a branch
 SPAN = 4

@@ -17,7 +17,7 @@ from common.advice import mask_kind
 from common.cli import UserError, read_json
 from common.data import NO_LABELS, Batch, Dataset, open_split, stored_name
 from common.tasks import is_meta_world
-from extras.ridge import ridge_errors
+from lamtools.robot.ridge import ridge_errors
 from trained.branches import NOW, SPAN
 from trained.control import dataset_meta
 

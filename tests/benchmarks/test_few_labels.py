@@ -8,7 +8,7 @@ from checkout import ROOT
 from benchmarks import few_labels
 from common.cli import UserError, read_json
 from common.data import Dataset, open_arrays
-from segmentation.student import Student, save_student
+from lamtools.segmentation.student import Student, save_student
 
 
 def test_labels_are_whole_episodes(data_dir):

@@ -26,7 +26,7 @@ from benchmarks import speed
 from common import data, memory_maps
 from common.cli import UserError, open_hdf5, write_arrays
 from common.data import Dataset, open_arrays, shuffled
-from segmentation.student import Student, save_student
+from lamtools.segmentation.student import Student, save_student
 
 NO_FLOCK = """
 #include <errno.h>
@@ -37,7 +37,7 @@ WITHOUT_LOCKS = """
 import os, pathlib, h5py, numpy, pytest, test_clusters
 from common.cli import write_arrays
 from common.data import open_arrays
-from importers.files.stores import open_store
+from lamtools.importers.files.stores import open_store
 
 for number in ("524", "37"):
     os.environ["FLOCK_ERRNO"] = number

@@ -12,8 +12,8 @@ import make_dataset
 import make_masks
 from common import missing_data
 from common.cli import UserError, env_and_presets, read_json, write_json
-from segmentation.student import Student, save_student
-from segmentation.weights import download
+from lamtools.segmentation.student import Student, save_student
+from lamtools.segmentation.weights import download
 
 pytestmark = pytest.mark.slow
 

@@ -14,8 +14,8 @@ import make_figures
 from common import evaluation
 from common.data import Dataset
 from common.run import without_nan
-from reports.runs import read_runs
-from reports.summary import summary
+from lamtools.experiments.runs import read_runs
+from lamtools.experiments.summary import summary
 
 CPU = torch.device("cpu")
 

@@ -3,9 +3,9 @@
 import cv2
 import numpy as np
 
+from common import action_columns
+from common.action_columns import Column
 from common.cli import write_arrays, write_json
-from extras import action_columns
-from extras.action_columns import Column
 
 SIZE, DETAIL, STEP = 32, 8, 0.06
 COLUMNS = [Column("dx"), Column("dy"), Column("dz"), Column("grip", "switch")]

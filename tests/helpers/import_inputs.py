@@ -19,10 +19,10 @@ import tyro
 from PIL import Image
 
 import import_data
+from common.action_columns import decode, from_meta
 from common.data import Dataset
-from extras.action_columns import decode, from_meta
-from importers.dataset.export import write_tables
-from importers.dataset.sources import frame_sources
+from lamtools.importers.dataset.export import write_tables
+from lamtools.importers.dataset.sources import frame_sources
 
 T = 12
 CAMERA = "observation.images.top"

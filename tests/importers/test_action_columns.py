@@ -11,11 +11,11 @@ import torch
 from import_inputs import ACTIONS, FRAMES, T, decoded_actions, new, run, write_videos
 
 from common import evaluation
+from common.action_columns import KINDS, Column, decode, encode, from_meta
 from common.cli import UserError
-from extras.action_columns import KINDS, Column, decode, encode, from_meta
-from importers.actions.action_kinds import infer_columns
-from importers.dataset import make_episodes
-from importers.recordings import Recording, Settings, normalise_actions
+from lamtools.importers.actions.action_kinds import infer_columns
+from lamtools.importers.dataset import make_episodes
+from lamtools.importers.recordings import Recording, Settings, normalise_actions
 
 N = 600
 RNG = np.random.default_rng(0)

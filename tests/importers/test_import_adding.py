@@ -21,12 +21,12 @@ from import_inputs import (
 )
 from PIL import Image
 
+from common.action_columns import decode, from_meta
 from common.cli import UserError
 from common.data import Dataset
-from extras.action_columns import decode, from_meta
-from extras.sources import frame_sources, read_listing
-from importers.dataset import adding
-from importers.masks.mask_import import import_masks
+from lamtools.importers.dataset import adding
+from lamtools.importers.masks.mask_import import import_masks
+from lamtools.robot.sources import frame_sources, read_listing
 
 
 def files(folder):

@@ -18,8 +18,8 @@ from import_inputs import (
 )
 
 from common.cli import UserError
-from importers.actions import load_actions
-from importers.recordings import Recording, Settings, cut
+from lamtools.importers.actions import load_actions
+from lamtools.importers.recordings import Recording, Settings, cut
 
 COUNT = 60  # frames, at 30 per second
 UNIX = 1_714_607_999  # a second before midnight

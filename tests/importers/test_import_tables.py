@@ -9,8 +9,8 @@ import pandas as pd
 import pytest
 
 from common.cli import UserError
-from importers.actions import load_actions
-from segmentation.boxes import read_boxes
+from lamtools.importers.actions import load_actions
+from lamtools.segmentation.boxes import read_boxes
 
 NUMBER_TYPES = ["?", "u1", "i1", "i2", "u2", ">i4", "i8", "u8", "f2", "f4", ">f4", "f8"]
 EPISODES = {"train": 2, "test": 1}

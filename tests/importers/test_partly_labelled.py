@@ -13,10 +13,10 @@ from import_inputs import ACTIONS, FRAMES, MASKS, T, new, run, write_demos, writ
 
 import export_latents
 from common import evaluation, pictures
+from common.action_columns import decode, from_meta
 from common.cli import UserError
 from common.data import Dataset, shuffled
-from extras.action_columns import decode, from_meta
-from extras.sources import file_stem, frame_sources
+from lamtools.robot.sources import file_stem, frame_sources
 
 CPU = torch.device("cpu")
 

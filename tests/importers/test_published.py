@@ -15,10 +15,10 @@ from common.cli import UserError, read_json
 from common.data import Dataset, open_arrays, ordered
 from common.masks import iou
 from common.run import read_checkpoint
-from importers.actions.tables import read_text
-from reports.model_figures import eigen_cam
-from segmentation.quality import stored_masks
-from segmentation.student import load_student
+from lamtools.experiments.model_figures import eigen_cam
+from lamtools.importers.actions.tables import read_text
+from lamtools.segmentation.quality import stored_masks
+from lamtools.segmentation.student import load_student
 from trained.loading import load_run
 
 HERE = Path()

@@ -7,9 +7,9 @@ from import_inputs import ACTIONS, ALL, T
 
 from common.cli import UserError, read_json
 from common.data import Dataset
-from extras.borrowed import require_compatible
-from extras.sources import dataset_frame
-from importers.masks.mask_import import fitted
+from lamtools.importers.masks.mask_import import fitted
+from lamtools.robot.borrowed import require_compatible
+from lamtools.robot.sources import dataset_frame
 
 LATER = [100 + t for t in ALL]
 BOTH = ("--camera", "front", "--second-camera", "side")

@@ -9,8 +9,8 @@ from import_inputs import ACTIONS, FRAMES, run, write_demos, write_lerobot, writ
 
 from common import media
 from common.cli import UserError
-from extras.sources import dataset_frame, file_stem
-from importers.dataset.sources import frame_sources
+from lamtools.importers.dataset.sources import frame_sources
+from lamtools.robot.sources import dataset_frame, file_stem
 
 
 def write_source(folder, kind):
@@ -53,7 +53,7 @@ def test_simulated_episodes_are_their_own_recordings(data_dir):
 
 
 def test_the_released_name_is_still_there():
-    from extras.sources import frame_sources as released
+    from lamtools.robot.sources import frame_sources as released
 
     assert released is frame_sources
 

@@ -14,8 +14,8 @@ import lapo
 from baselines import bc, idm
 from benchmarks.records import untuned
 from common.cli import read_json
+from lamtools.experiments import protocol
 from laptop_recipe import flags
-from reports import protocol
 
 TUNING = ROOT / "benchmarks/results/tuning_cpu.json"
 SUITES = {"walker-run": "hopper-hop", "push": "pick-place"}  # the grid's task, and another of its suite

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from common.run.saved_script import modules_of
 from research import FAST, edit, python
 
 from common.cli import UserError
-from common.run.saved_script import modules_of
-from reports.runs import read_runs, with_labels
+from lamtools.experiments.runs import read_runs, with_labels
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ from research import FAST, TINY, edit, python, result
 from common import evaluation
 from common.data import Dataset
 from common.run import read_metrics
-from reports.tables import compare
+from lamtools.experiments.tables import compare
 
 pytestmark = pytest.mark.slow
 

@@ -6,15 +6,15 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
+from common.robot import action_columns
 from research import edit, python
 
 import label_actions
 from common.cli import UserError
 from common.data import Dataset
 from common.masks import iou
-from common.robot import action_columns
-from segmentation import weights
-from segmentation.quality import stored_masks
+from lamtools.segmentation import weights
+from lamtools.segmentation.quality import stored_masks
 
 pytestmark = pytest.mark.slow
 

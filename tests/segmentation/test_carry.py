@@ -14,11 +14,11 @@ from PIL import Image, ImageDraw
 import make_masks
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset
-from segmentation import motion, quality, sam, teacher, weights
-from segmentation.carry import Carrier
-from segmentation.marks import Flags, parse_marks
-from segmentation.plan import from_own_masks
-from segmentation.student import Student, save_student
+from lamtools.segmentation import motion, quality, sam, teacher, weights
+from lamtools.segmentation.carry import Carrier
+from lamtools.segmentation.marks import Flags, parse_marks
+from lamtools.segmentation.plan import from_own_masks
+from lamtools.segmentation.student import Student, save_student
 
 SIZE = 64
 RESOLUTION = 256

@@ -15,8 +15,8 @@ from PIL import Image
 import make_masks
 from common.cli import UserError, write_arrays, write_json
 from common.data import Dataset, normalise, open_arrays
-from segmentation import augment, distill, labelling, quality, sam, teacher, weights
-from segmentation.student import Student, save_student
+from lamtools.segmentation import augment, distill, labelling, quality, sam, teacher, weights
+from lamtools.segmentation.student import Student, save_student
 
 pytestmark = pytest.mark.slow
 

@@ -14,9 +14,9 @@ from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json
 from common.data import Dataset
 from common.masks import iou
-from extras import aligned
-from segmentation import sam, teacher
-from segmentation.student import Student, save_student
+from lamtools.robot import aligned
+from lamtools.segmentation import sam, teacher
+from lamtools.segmentation.student import Student, save_student
 from trained.inference import TrainedRun
 
 

@@ -21,8 +21,8 @@ import make_masks
 from common import advice
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_split
-from segmentation import sam
-from segmentation.student import Student, save_student
+from lamtools.segmentation import sam
+from lamtools.segmentation.student import Student, save_student
 
 build_sam = pytest.importorskip("sam2.build_sam", reason="sam2 is not installed")
 

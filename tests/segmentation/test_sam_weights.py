@@ -15,8 +15,8 @@ from common.data import Dataset
 from common.sim.distractors import DistractorConfig
 from common.sim.envs import make_env
 from common.sim.experts import load_expert
+from lamtools.segmentation import prompts, quality, sam, weights
 from make_dataset import play
-from segmentation import prompts, quality, sam, weights
 
 CPU = torch.device("cpu")
 

@@ -11,9 +11,9 @@ import make_masks
 from common import media
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset
-from segmentation import distill, quality, scenery, weights
-from segmentation.marks import Place
-from segmentation.teacher import Labels
+from lamtools.segmentation import distill, quality, scenery, weights
+from lamtools.segmentation.marks import Place
+from lamtools.segmentation.teacher import Labels
 
 G1 = ROOT.parent / "shared/lerobot/g1-bottle"
 

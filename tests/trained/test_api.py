@@ -21,7 +21,7 @@ import masklam
 from common import evaluation
 from common.cli import UserError, read_json, write_json
 from common.data import normalise, open_split
-from segmentation.student import Student, save_student
+from lamtools.segmentation.student import Student, save_student
 from trained import inference
 from trained.inference import TrainedRun
 

@@ -21,7 +21,7 @@ from common.cli import UserError, read_json, write_json
 from common.masks import iou
 from common.sim.envs import make_env
 from common.sim.experts import load_expert
-from segmentation.weights import MODEL
+from lamtools.segmentation.weights import MODEL
 from trained import branches, controls, probes
 
 CPU = torch.device("cpu")

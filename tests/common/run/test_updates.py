@@ -10,11 +10,11 @@ import pytest
 import tiny_runs
 import torch
 from checkout import ROOT, without_users_scripts
+from common.loading import saved_package
+from common.saved_script import USE_SAVED_SCRIPT, require_same_code
 
 from common.cli import UserError
-from common.loading import saved_package
 from common.run import releases
-from common.saved_script import USE_SAVED_SCRIPT, require_same_code
 from trained.control import dataset_meta, load_policy
 
 BC_RUN = Path("runs/bc/planted/x/seed1")

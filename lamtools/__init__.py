@@ -1,0 +1,1 @@
+"""What the commands at the top are made of. No method needs it."""

@@ -1,0 +1,268 @@
+"""Action files: which rows of an array or a table are the actions of which frames."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+import numpy as np
+
+from common.cli import UserError
+from common.media import naming
+from lamtools.importers.actions.choice import CHOOSE, NOT_ACTIONS, action_columns, select
+from lamtools.importers.actions.clock import Log, Timing, find_clock, place_rows
+from lamtools.importers.actions.events import refuse_key_events
+from lamtools.importers.actions.exports import Exported, unescaped
+from lamtools.importers.actions.merging import shifted
+from lamtools.importers.actions.tables import NUMBER, Table, column_name, read_table
+
+SUFFIXES = (".npy", ".csv", ".tsv", ".txt")
+
+
+@dataclass
+class Actions:
+    values: np.ndarray  # (rows, A); integers if the file has no other numbers, objects if it has words
+    names: list[str] | None = None
+    notes: list[str] = field(default_factory=list)  # what was inferred, for the user to check
+    titles: list[str] | None = None  # the names as the source writes them
+    left_out: list[str] = field(default_factory=list)  # the names of a table's other columns
+    frames: np.ndarray | None = None  # those that have a row, if not all do; `values` repeats rows for the others
+    log: Log | None = None  # when its rows apply, if they are matched to the frames by time
+    logged: np.ndarray | None = None  # bool (frames - 1,): the transitions that have an action, unless all do
+
+
+def as_matrix(array: np.ndarray) -> np.ndarray:
+    """Actions of any number type as (rows, A), in a type in which sums and scaling do not overflow; or words."""
+    if array.dtype.kind in "OSU" and array.ndim and array.size:
+        words = [cell.decode() if isinstance(cell, bytes) else cell for cell in array.ravel().tolist()]
+        if all(isinstance(word, str) and not word.startswith("[") and not NUMBER.fullmatch(word) for word in words):
+            return np.array(words, object).reshape(len(array), -1)
+    if array.dtype.kind not in "biuf" or not array.ndim or not array.size:
+        raise ValueError(f"expected rows of numbers as actions, found {array.dtype} of shape {array.shape}")
+    if array.dtype != np.float32:
+        array = array.astype(np.float64 if array.dtype.kind == "f" else np.int64)
+    return array.reshape(len(array), -1)
+
+
+def is_finite(action: np.ndarray) -> np.ndarray:
+    """Which cells hold a word or a finite number."""
+    return (action == action) & (action != np.inf) & (action != -np.inf)
+
+
+def is_damaged(action: np.ndarray) -> np.ndarray:
+    """Which cells lack a value. Wholly empty columns beside others do not count: they may be unused everywhere."""
+    finite = is_finite(action)
+    return ~finite & (finite.any(axis=0) | ~finite.any())
+
+
+def join_arrays(
+    path: Path, arrays: Mapping[str, np.ndarray], columns: Sequence[str], names: Mapping[str, list[str]] | None = None
+) -> Actions:
+    """Named arrays side by side, or the chosen `columns` of them. `names` are those of each array's columns."""
+    matrices = {key: as_matrix(array) for key, array in arrays.items()}
+    titles = []
+    for key, matrix in matrices.items():
+        width = matrix.shape[1]
+        given = (names or {}).get(key, [])
+        titles += given if len(given) == width else [key] if width == 1 else [f"{key}_{n}" for n in range(width)]
+    values = np.hstack([*matrices.values()])
+    if columns:
+        chosen = select(path, columns, [*map(column_name, titles)], len(titles))
+        values = values[:, chosen]
+        titles = [titles[column] for column in chosen]
+    return Actions(values, [*map(column_name, titles)], titles=titles)
+
+
+def load_actions(
+    path: Path,
+    frames: int | None = None,
+    times: np.ndarray | None = None,
+    columns: Sequence[str] = (),
+    header: bool | None = None,
+    headerless_siblings: bool = False,
+    timing: Timing | None = None,
+    exported: Exported | None = None,
+) -> Actions:
+    """The actions of a recording, checked against its number of frames.
+
+    times: of the frames in seconds, if known; a table with a clock is compared with them, or matched to them.
+    columns: names or numbers of the action columns; by default all but index and time.
+    header: whether a first row of numbers is a header; by default inferred.
+    headerless_siblings: whether other tables of the same import start with data.
+    exported: the table's entry in the index of an export.
+    """
+    timing = timing or Timing()
+    if path.suffix.lower() == ".npy":
+        actions = from_array(path, columns)
+        check_row_count(path, len(actions.values), frames, timing, "save them as a table with a column of times")
+        for row, column in np.argwhere(is_damaged(actions.values[: (frames or len(actions.values)) - 1]))[:1]:
+            raise not_finite(path, f"row {row}", actions.titles[column] if actions.titles else column)
+        return by_position(actions, frames, timing.shift)
+
+    table = read_table(path, NOT_ACTIONS, words=True, header=header)
+    notes: list[str] = []
+    if header is None:
+        header = has_numbered_header(table, frames, headerless_siblings, notes)
+    if header and table.names is None and len(table.rows) > 1:
+        del table.rows[0]
+    numbers = frames_of_rows(table, frames)
+    if exported and frames and (table.names or [])[:2] == ["frame", "time"]:
+        if timing != Timing():
+            notes.append("exported rows belong to their frames already, and are not shifted or matched by time")
+        chosen = select(path, columns, table.names, table.width) if columns else [*range(2, table.width)]
+        if numbers is None:
+            check_row_count(path, len(table.rows), frames, Timing(), "export them again")
+        actions = by_frame(from_table(table, chosen, notes, frames - 1), frames, numbers)
+        return replace(actions, logged=exported.covers(frames))
+
+    clock = find_clock(table, timing.column, is_optional=bool(columns))
+    skips_frames = numbers is not None and (np.diff(numbers) > 1).any() and not timing.column
+    log = None
+    if clock and times is not None and len(times) > 1 and not skips_frames:
+        log = place_rows(table, clock, times, timing, notes)
+    if columns:
+        chosen = select(path, columns, table.names, table.width)
+    else:
+        chosen = action_columns(table, times, notes, numbers is not None or log is not None, clock)
+        if log:
+            refuse_key_events(table, chosen)
+    if log and times is not None:
+        return by_time(table, chosen, notes, log, times - times[0], timing.shift)
+    if frames and numbers is not None:
+        if timing.shift:
+            raise UserError(f"{path} names the frame of each row, so it takes no --action-shift")
+        return by_frame(from_table(table, chosen, notes, frames - 1), frames, numbers)
+    remedy = "--source-fps lets them be matched by time" if clock else "--time-column matches them by time"
+    check_row_count(path, len(table.rows), frames, timing, remedy)
+    actions = from_table(table, chosen, notes, (frames or len(table.rows)) - 1)  # the last frame's action is not used
+    if len(table.gaps) == 1 and len(table.rows) + 1 == frames:
+        raise UserError(f"{path}, line {table.gaps[0]}: this empty row may be a missing action; fill or delete it")
+    return by_position(actions, frames, timing.shift)
+
+
+def not_finite(path: Path, place: str, column: str | int) -> UserError:
+    return UserError(f"{path}, {place}: an action is missing or not finite, in column {column}; {CHOOSE}")
+
+
+def fits_frames(rows: int, frames: int, shift: int) -> bool:
+    """Whether there is a row for each frame, or for all but the last; before the shift or after it."""
+    return frames - rows in (0, 1) or frames - (rows - max(shift, 0)) in (0, 1)
+
+
+def check_row_count(path: Path, rows: int, frames: int | None, timing: Timing, remedy: str) -> None:
+    """For rows that are matched to frames by position."""
+    if timing.start is not None or timing.column not in (None, "none"):
+        raise UserError(f"{path}: --log-start and --time-column need the times of its rows and of the frames; {remedy}")
+    if frames is not None and not fits_frames(rows, frames, timing.shift):
+        expected = f"expected {frames} or {frames - 1}"
+        raise UserError(f"{path} has {rows} rows of actions for {frames} frames; {expected}, or else {remedy}")
+
+
+def from_table(table: Table, chosen: list[int], notes: list[str], used: int) -> Actions:
+    """The chosen columns. The first `used` rows must be complete; a later one is dropped if it is not."""
+    names = [table.names[column] for column in chosen] if table.names else None
+    titles = [unescaped(table.titles[column]) for column in chosen] if table.titles else None
+    values = table_values(table, chosen)
+    for row, column in np.argwhere(~is_finite(values))[:1]:
+        if row < used:
+            raise not_finite(table.path, f"line {table.rows[row].number}", (titles or chosen)[column])
+        values = values[:row]
+    if table.has_only_integers(chosen) and (abs(values) < 2**63).all():
+        values = values.astype(np.int64)
+    return Actions(values, names, notes, titles, [name for name in table.names or () if name not in (names or ())])
+
+
+def by_position(actions: Actions, frames: int | None, shift: int) -> Actions:
+    """Row t + shift becomes row t, if the rows fit the frames at all."""
+    if frames and shift and fits_frames(len(actions.values), frames, shift):
+        actions.values, actions.logged = shifted(actions.values, frames, shift)
+    return actions
+
+
+def by_frame(actions: Actions, frames: int, numbers: np.ndarray | None) -> Actions:
+    """For a table that has rows only for the frames `numbers`; None stands for all."""
+    if numbers is not None:
+        latest = np.searchsorted(numbers, np.arange(frames - 1), "right") - 1
+        actions.values = actions.values[latest.clip(min=0)]
+        actions.frames = numbers
+    return actions
+
+
+def by_time(table: Table, chosen: list[int], notes: list[str], log: Log, elapsed: np.ndarray, shift: int) -> Actions:
+    """The rows that apply while the frames were taken. Row r + shift applies at the time of row r."""
+    first = max(int(np.searchsorted(log.end, 0, "right")), -shift)
+    stop = min(int(np.searchsorted(log.start, elapsed[-1] - 1e-6)), len(table.rows) - shift)
+    if first >= stop:
+        raise UserError(f"{table.path} has too few rows for --action-shift {shift}")
+    actions = from_table(replace(table, rows=table.rows[first + shift : stop + shift]), chosen, notes, stop - first)
+    actions.log = log[first:stop]
+    actions.logged = actions.log.covers(elapsed)
+    return actions
+
+
+def frames_of_rows(table: Table, frames: int | None) -> np.ndarray | None:
+    """The frame of each row, if a table begins with the columns frame and time, as exports do, and skips frames."""
+    if frames is None or (table.names or [])[:2] != ["frame", "time"] or len(table.rows) >= frames - 1:
+        return None
+    numbers = table.numbers([0])[:, 0]
+    is_right = (numbers % 1 == 0) & (np.diff(numbers, prepend=-1) > 0) & (numbers < frames)
+    if not is_right.all():
+        raise table.error(int(is_right.argmin()), f"column frame must rise in whole numbers from 0 to {frames - 1}")
+    return numbers.astype(np.int64)
+
+
+def table_values(table: Table, columns: list[int]) -> np.ndarray:
+    """float64 (rows, columns), or objects if some columns hold words. Among words, an empty cell is one too."""
+    words = np.array([table.holds_words(column) for column in columns])
+    if not words.any():
+        return table.numbers(columns)
+    values = np.empty((len(table.rows), len(columns)), object)
+    values[:, ~words] = table.numbers(np.array(columns)[~words].tolist())
+    for place in np.flatnonzero(words):
+        values[:, place] = [*map(unescaped, table.column(columns[place]))]
+    return values
+
+
+def from_array(path: Path, columns: Sequence[str]) -> Actions:
+    with naming(path):
+        array = np.load(path)
+        if array.dtype.names:
+            fields = [name for name in array.dtype.names if columns or not NOT_ACTIONS.fullmatch(column_name(name))]
+            return join_arrays(path, {name: array[name] for name in fields}, columns)
+        if array.ndim > 2 and len(array) == 1:  # a batch of one
+            array = array[0]
+        values = as_matrix(array)
+    return Actions(values[:, select(path, columns, None, values.shape[1])] if columns else values)
+
+
+def starts_with_data(path: Path) -> bool:
+    """Whether a file is a table that certainly has no header."""
+    if path.suffix.lower() == ".npy":
+        return False
+    table = read_table(path, NOT_ACTIONS, words=True)
+    return table.names is None and not table.starts_with_column_numbers()
+
+
+def has_numbered_header(table: Table, frames: int | None, headerless_siblings: bool, notes: list[str]) -> bool:
+    """Whether the table starts with pandas' header 0,1,... and not with an action that looks like it."""
+    rows = len(table.rows)
+    if not table.starts_with_column_numbers() or rows + 1 == frames:
+        return False
+    if rows - 1 == frames:
+        return True
+    # The number of rows allows both. pandas writes a decimal mark in every cell of a column of floats.
+    body = [table.cells(row) for row in range(1, min(rows, 1000))]
+    has_floats = any(all(re.search(r"[.,]|\de", cell) for cell in column if cell) for column in zip(*body))
+    first = table.rows[0].text
+    if has_floats:
+        notes.append(f"the first row, {first}, is taken as a header; if it is an action, add --action-header no")
+        return True
+    if headerless_siblings:
+        return False
+    if table.width > 1:
+        raise table.error(0, f"{first} may be a header or an action; add --action-header yes or --action-header no")
+    # Discrete actions often start with 0, the no-op.
+    notes.append("the first row, 0, is taken as an action; if it is a header, add --action-header yes")
+    return False

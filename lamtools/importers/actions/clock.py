@@ -1,0 +1,255 @@
+"""The clock of an action table, and where its rows lie among a recording's frames."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+import numpy as np
+
+from common.cli import UserError
+from lamtools.importers.actions.tables import NUMBER, Table, column_name
+
+UNITS = {"s": 1.0, "ms": 1e-3, "us": 1e-6, "ns": 1e-9}
+UNIT_WORDS = {
+    "ms": r"ms|msecs?|milli(s|secs?|seconds)",
+    "us": r"[uµμ]s|usecs?|micro(s|secs?|seconds)",
+    "ns": r"ns|nsecs?|nano(s|secs?|seconds)",
+    "s": r"s|secs?|seconds",
+}
+# With the fields of a ROS stamp, such as header.stamp.nanosec.
+TIME = re.compile(
+    rf"(t|ts|tv|(\w+_)?(time|timestamps?|stamp|time_from_start)|elapsed)(_({'|'.join(UNIT_WORDS.values())}))?"
+    r"|ms|millis|micros|(milli|micro|nano|[mun])?(secs?|seconds)"
+)
+TIME_OF_DAY = re.compile(
+    r"(?P<first>\d\d?):(?P<second>\d\d)(:(?P<third>\d\d))?(?:[.,]|:(?=\d{3}))?(?P<fraction>\d*)"
+    r"\s*(?P<half>[ap]m)?\s*(?:utc|gmt)?(?:(?P<sign>[-+])(?P<hours>\d\d):?(?P<minutes>\d\d)?)?"
+)
+AMOUNT = re.compile(rf"(?P<number>{NUMBER.pattern})\s*(?P<unit>{'|'.join(UNIT_WORDS.values())})?")  # as in 20 ms
+UNIX_TIME = 1e9  # no action is that large
+MIN_STALL = 0.25  # seconds
+RESTS = "If a log has rows only while something moves, as that of a mouse, --log-gaps rest keeps its pauses"
+BY_POSITION = "--time-column none matches rows to frames by position"
+
+
+@dataclass(frozen=True)
+class Timing:
+    """What --time-column, --log-start, --action-shift and --log-gaps say."""
+
+    column: str | None = None
+    start: float | None = None
+    shift: int = 0
+    rests: bool = False
+
+
+@dataclass(frozen=True)
+class Clock:
+    name: str
+    columns: tuple[int, ...]
+    values: np.ndarray  # float64 (rows,)
+    unit: str | None  # None if neither its name nor its form tells
+
+
+@dataclass(frozen=True)
+class Log:
+    """The time in which each row of a table is in effect, in seconds since its recording's first frame."""
+
+    start: np.ndarray  # float64 (rows,), ascending
+    end: np.ndarray  # the next row's start, unless the logger stalled or stopped
+    step: float  # the usual time between two rows
+
+    def __getitem__(self, rows: slice) -> Log:
+        return Log(self.start[rows], self.end[rows], self.step)
+
+    def totals(self, amounts: np.ndarray, times: np.ndarray) -> np.ndarray:
+        """How much falls between each two `times`, if each row spreads its amount evenly over its time."""
+        after = np.cumsum(amounts, dtype=np.float64)
+        return np.diff(np.interp(times, np.c_[self.start, self.end].ravel(), np.c_[after - amounts, after].ravel()))
+
+    def covers(self, times: np.ndarray) -> np.ndarray:
+        """Between which two `times` it has rows."""
+        return self.totals(self.end - self.start, times) > np.diff(times) / 2 - 1e-9
+
+
+# --- reading the clock ---
+
+
+def seconds_of_day(cell: str) -> tuple[float, float]:
+    """The time in a cell such as 2024-05-01T10:00:00.25+02:00, and the period after which it starts again.
+
+    The date only matters at midnight, where the period replaces it. So it may be spelled in any way.
+    """
+    match = TIME_OF_DAY.search(re.sub(r"(?<=\d{8})t(\d\d)(\d\d)(\d\d)", r" \1:\2:\3", cell.lower()))
+    if not match:
+        return np.nan, np.nan
+    fraction = float(f"0.{match['fraction']}")
+    if match["fraction"] and not match["third"]:  # spreadsheets show minutes and seconds
+        return 60 * int(match["first"]) + int(match["second"]) + fraction, 3600
+    hours = int(match["first"]) % 12 + 12 * (match["half"] == "pm") if match["half"] else int(match["first"])
+    minutes = 60 * hours + int(match["second"])
+    if match["sign"]:
+        minutes -= int(f"{match['sign']}1") * (60 * int(match["hours"]) + int(match["minutes"] or 0))
+    return 60 * minutes + int(match["third"] or 0) + fraction, 86400
+
+
+def read_clock(table: Table, column: int) -> Clock:
+    """A column as a clock, with NaN in cells that hold no time."""
+    title = table.titles[column] if table.titles else str(column)
+    cells = [*table.column(column)]
+    first = next(filter(None, map(AMOUNT.fullmatch, cells)), None)
+    if not first:
+        values, periods = np.array([*map(seconds_of_day, cells)]).T
+        is_time = np.isfinite(values)
+        if is_time.any():
+            values[is_time] = np.unwrap(values[is_time], period=periods[is_time].min())
+        return Clock(title, (column,), values, "s")
+    amounts = map(AMOUNT.fullmatch, cells)
+    values = np.array([float(amount["number"].replace(",", ".")) if amount else np.nan for amount in amounts])
+    words = re.findall(r"[^\W\d_]+", first["unit"] or title.lower())
+    units = (unit for unit, pattern in UNIT_WORDS.items() if words and re.fullmatch(pattern, words[-1]))
+    return Clock(title, (column,), values, next(units, None))
+
+
+def with_fraction(table: Table, clock: Clock) -> Clock:
+    """Whole seconds, together with the nanoseconds or microseconds that ROS and C keep in a field of their own."""
+    names = table.names or []
+    if names and (whole := re.fullmatch(r"(\w+_)?secs?", names[clock.columns[0]])):
+        for column, name in enumerate(names):
+            if re.fullmatch(rf"{whole[1] or ''}(nano|n|u)secs?", name):
+                part = read_clock(table, column)
+                values = clock.values + part.values * UNITS[part.unit or "ns"]
+                return Clock(clock.name, (*clock.columns, column), values, "s")
+    return clock
+
+
+def candidates(table: Table) -> Iterator[Clock]:
+    """The columns that are times by their name or form. A ROS header's comes before the time of arrival."""
+    names = table.names or [""] * table.width
+    first = table.cells(0)
+    for column in sorted(range(table.width), key=lambda column: "header" not in names[column]):
+        cell = first[column]
+        is_unix = column < 2 and not names[column].strip("0123456789") and re.match(r"\d{10}", cell)
+        if TIME.fullmatch(names[column]) or is_unix or (len(cell) < 40 and TIME_OF_DAY.search(cell)):
+            clock = with_fraction(table, read_clock(table, column))
+            steps = np.diff(clock.values[np.isfinite(clock.values)])
+            counts_rows = (steps == 1).all() and not clock.unit and clock.values[0] < UNIX_TIME
+            if steps.any() and not counts_rows:
+                yield clock
+
+
+def first_fault(clock: Clock) -> int | None:
+    """The first row that has no time, or an earlier one than the row above."""
+    faults = np.flatnonzero(~(np.diff(clock.values, prepend=-np.inf) >= 0))
+    return int(faults[0]) if len(faults) else None
+
+
+def named_clock(table: Table, wanted: str) -> Clock:
+    """The one that --time-column names, as in stamp, 0 or stamp:ms."""
+    name, _, unit = wanted.rpartition(":") if wanted.rpartition(":")[2] in UNITS else (wanted, "", "")
+    names = table.names or []
+    if name.isdecimal() and int(name) < table.width:
+        column = int(name)
+    elif column_name(name) in names:
+        column = names.index(column_name(name))
+    else:
+        known = ", ".join(names) or f"0 to {table.width - 1}"
+        raise UserError(f"--time-column {wanted}: {table.path} has no such column, only {known}")
+    clock = with_fraction(table, read_clock(table, column))
+    return Clock(clock.name, clock.columns, clock.values, unit or clock.unit)
+
+
+def find_clock(table: Table, wanted: str | None, is_optional: bool = False) -> Clock | None:
+    """The table's clock, if it has one. is_optional: whether times that are out of order may be ignored."""
+    if wanted == "none":
+        return None
+    faulty = None
+    for clock in [named_clock(table, wanted)] if wanted else candidates(table):
+        if (row := first_fault(clock)) is None:
+            return clock
+        faulty = faulty or table.error(
+            row, f"the time in column {clock.name} is missing or out of order; {BY_POSITION}"
+        )
+    if faulty and (wanted or not is_optional):
+        raise faulty
+    return None
+
+
+# --- placing the rows ---
+
+
+def infer_unit(values: np.ndarray, duration: float) -> str:
+    """The unit in which a log is about as long as its recording, and has at least a row per second."""
+    span = max(np.ptp(values), 1e-9)
+    possible = [unit for unit, seconds in UNITS.items() if span * seconds < 1.01 * len(values)] or ["ns"]
+    return min(possible, key=lambda unit: abs(np.log(span * UNITS[unit] / duration)))
+
+
+def as_log(seconds: np.ndarray) -> Log:
+    """Each row holds until the next. In a steady log a long pause is a stall; in one of events, nothing happened."""
+    gaps = np.diff(seconds)
+    step = float(np.median(gaps[gaps > 0]))
+    is_steady = np.mean(gaps[gaps > 0] < 3 * step) > 0.9 or len(gaps) < 10
+    stalls = gaps > (max(3 * step, MIN_STALL) if is_steady else np.inf)
+    end = np.where(stalls, seconds[:-1] + step, seconds[1:])
+    return Log(seconds, np.append(end, seconds[-1] + step), step)
+
+
+def keeps_pace(log: Log, elapsed: np.ndarray) -> bool:
+    """Whether row t was taken with frame t, up to jitter, rounding and a drift of 2% between the two clocks."""
+    frames = elapsed[: len(log.start)]
+    period = np.median(np.diff(elapsed))
+    rounding = log.step if (np.diff(log.start) == 0).any() else 0
+    pace = np.clip((log.start[-1] - log.start[0]) / max(frames[-1], period), 0.98, 1.02)
+    return bool(abs(log.start - pace * frames).max() < 1.5 * period + rounding)
+
+
+def place_rows(table: Table, clock: Clock, times: np.ndarray, timing: Timing, notes: list[str]) -> Log | None:
+    """Where the rows lie among frames at these `times`. None if there is a row for each frame, and the clock agrees."""
+    elapsed = times - times[0]
+    duration = elapsed[-1]
+    if not np.ptp(clock.values):
+        raise UserError(f"{table.path}: the time in column {clock.name} stands still; {BY_POSITION}")
+    unit = clock.unit or infer_unit(clock.values, duration)
+    first = clock.values[0] * UNITS[unit]
+    if timing.start is not None:
+        origin = f"the first row is {timing.start:g} s after the first frame"
+        first = timing.start
+    elif abs(first) < duration / 2:
+        origin = "its 0 is taken as the first frame (--log-start overrules this)"
+    else:
+        origin = "the first row is taken as simultaneous with the first frame (--log-start overrules this)"
+        first = 0.0
+    log = as_log(first + (clock.values - clock.values[0]) * UNITS[unit])
+    if timing.rests:
+        log = Log(log.start, np.append(log.start[1:], max(log.end[-1], duration)), log.step)
+
+    rows = len(log.start)
+    spans = (
+        f"by column {clock.name} in {unit}, its {rows} rows run from {log.start[0]:.2f} to {log.end[-1]:.2f} s, "
+        f"and the {len(times)} frames from 0 to {duration:.2f} s"
+    )
+    if len(times) - rows in (0, 1) and not timing.column and timing.start is None:
+        if keeps_pace(log, elapsed):
+            return None
+        # Either clock may be the true one: a recorder that lags still writes its video at the nominal rate.
+        raise UserError(
+            f"{table.path} has a row for each frame, but at other times: {spans}. "
+            f"--time-column '{clock.name}' matches them by time; {BY_POSITION}"
+        )
+    if log.step > np.median(np.diff(elapsed)) and np.mean(np.diff(log.start) == 0) > 0.5:
+        raise UserError(
+            f"{table.path}: column {clock.name} counts in steps of {log.step:g} s, too coarse for the frames"
+        )
+    covered = log.covers(elapsed)
+    is_unlike = covered.mean() < 0.5 or log.end[-1] - log.start[0] > 2 * duration + 1
+    if not covered.any() or (is_unlike and timing.start is None):
+        raise UserError(
+            f"{table.path} does not seem to belong to its recording: {spans}. If it does, --log-start gives the "
+            f"first row's time in the recording, and --time-column '{clock.name}:ms' another unit. {RESTS}"
+        )
+    notes.append(f"rows are matched to frames by column {clock.name}, in {unit}; {origin}")
+    if timing.start is None and log.end[-1] > duration + 1:
+        notes.append("warning: the log outlasts its recording by over a second; if it began earlier, add --log-start")
+    return log

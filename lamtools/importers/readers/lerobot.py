@@ -1,0 +1,314 @@
+"""Datasets in LeRobot's formats v2.1 and v3.0, with frames in videos or in the tables."""
+
+from __future__ import annotations
+
+import fnmatch
+import functools
+import itertools
+import json
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import pyarrow.parquet as pq
+import tyro
+from tqdm import tqdm
+
+from common import media
+from common.cli import UserError, refuse_pointer
+from lamtools.importers.actions import Actions, by_position, is_damaged, join_arrays
+from lamtools.importers.actions.choice import CHOOSE, ChoiceError
+from lamtools.importers.files import video_index
+from lamtools.importers.files.robots import choose_actions, choose_camera, decode_image, skipping
+from lamtools.importers.files.stores import refuse_unsupported
+from lamtools.importers.readers import fingerprints, numbering
+from lamtools.importers.readers.companions import add_actions
+from lamtools.importers.readers.pixels import as_upright_rgb
+from lamtools.importers.recordings import Recording, Settings
+
+MAX_TASKS = 10  # that are listed
+ORDER_COLUMNS = ("frame_index", "index", "timestamp")  # the first one that a table has orders an episode's rows
+
+
+@dataclass(frozen=True, kw_only=True)
+class Lerobot(Settings):
+    """A robot dataset in LeRobot's format v2.1 or v3.0. Broken episodes are left out and listed."""
+
+    folder: tyro.conf.Positional[str]
+    """its folder, or its name on the Hugging Face hub (user/name)"""
+    camera: str | None = None
+    """which camera, if there are several"""
+    action: str = "action"
+    """the features that hold the actions, joined by commas, or their common prefix; none imports only frames"""
+    task: tuple[str, ...] | None = None
+    """the tasks to import, by their text, with wildcards; None: all"""
+
+
+def fetch(folder: str, files: list[str]) -> Path:
+    """The folder of a data set. Of one on the hub, it then holds these files."""
+    if Path(folder).is_dir():
+        return Path(folder)
+    if Path(folder).is_file():
+        refuse_unsupported(Path(folder))
+    from huggingface_hub import snapshot_download  # only here: it takes a while
+
+    with media.naming(Path(folder)):
+        return Path(snapshot_download(folder, repo_type="dataset", allow_patterns=files))
+
+
+def read_info(root: Path) -> dict[str, Any]:
+    """meta/info.json, with each feature reduced to its dtype, and the names of its columns under `names`."""
+    if not (root / "meta/info.json").exists():
+        refuse_unsupported(root)
+    with media.naming(root / "meta/info.json"):
+        info = json.loads((root / "meta/info.json").read_bytes())
+        if missing := [key for key in ("codebase_version", "fps", "features") if not info.get(key)]:
+            raise ValueError(f"it has no {missing[0]}; LeRobot v2 and v3 are supported")
+        names = {name: flat_names(feature.get("names")) for name, feature in info["features"].items()}
+        dtypes = {name: feature["dtype"] for name, feature in info["features"].items()}
+        return info | {"features": dtypes, "names": names}
+
+
+def flat_names(names: Any) -> list[str]:
+    """A feature's names come as a list, a list in a list, or a dictionary such as {"motors": [...]}."""
+    if isinstance(names, dict):
+        is_numbered = all(isinstance(place, int) for place in names.values())
+        names = sorted(names, key=names.__getitem__) if is_numbered else [*names.values()]
+    if isinstance(names, list):
+        return [name for each in names for name in flat_names(each)]
+    return [names] if isinstance(names, str) else []
+
+
+def read_listing(root: Path, info: dict[str, Any], camera: str) -> dict[int, dict[str, Any]]:
+    """The metadata of each episode. An interrupted recording leaves its last line or file unfinished."""
+    listing = {}
+    if str(info["codebase_version"]) < "v3":
+        path = root / "meta/episodes.jsonl"
+        refuse_pointer(path)
+        with media.naming(path):
+            lines = path.read_bytes().splitlines()
+        for number, line in enumerate(lines, 1):
+            if line.strip():
+                with skipping(path, f"line {number}"):
+                    entry = json.loads(line)
+                    listing[int(entry["episode_index"])] = entry
+        return listing
+    for path in sorted((root / "meta/episodes").rglob("[!.]*.parquet")):
+        with skipping(path), pq.ParquetFile(path) as file:
+            columns = [name for name in file.schema_arrow.names if not name.startswith("stats/")]
+            for row in file.read(columns).to_pylist():
+                entry = {name.removeprefix(f"videos/{camera}/"): value for name, value in row.items()}
+                listing[int(entry["episode_index"])] = entry
+    return listing
+
+
+def video_name(info: dict[str, Any], camera: str, entry: dict[str, Any]) -> str:
+    chunk = entry["episode_index"] // info.get("chunks_size", 1000)
+    # pandas stores a column of integers as floats if one value is missing.
+    indices = {name: int(entry[name]) for name in ("chunk_index", "file_index") if name in entry}
+    defaults = {"video_key": camera, "episode_chunk": chunk, "chunk_index": chunk}
+    if str(info["codebase_version"]) >= "v3":
+        del defaults["chunk_index"]  # its chunks count files, not episodes
+    try:
+        return info["video_path"].format(**defaults | entry | indices)
+    except KeyError as error:
+        raise ChoiceError(f"meta/info.json: no value for {error} in video_path, {info.get('video_path')}") from error
+
+
+def task_of(entry: dict[str, Any]) -> str:
+    tasks = entry.get("tasks") or []
+    return tasks if isinstance(tasks, str) else "; ".join(sorted(map(str, tasks)))
+
+
+def of_tasks(listing: dict[int, dict[str, Any]], args: Lerobot) -> dict[int, dict[str, Any]]:
+    """The episodes of the tasks that --task selects. Prints the tasks, if there are several."""
+    counts = Counter(map(task_of, listing.values()))
+    listed = ", ".join(f"{task!r} ({count:,})" for task, count in counts.most_common(MAX_TASKS))
+    listed += f" and {len(counts) - MAX_TASKS:,} more" if len(counts) > MAX_TASKS else ""
+    chosen = set() if args.task else {*counts}
+    for wanted in args.task or ():
+        matching = {task for task in counts if task == wanted or fnmatch.fnmatchcase(task, wanted)}
+        if not matching:
+            raise UserError(f"--task {wanted}: {args.folder} has no such task, only {listed}")
+        chosen |= matching
+    if len(counts) > 1:
+        advice = f"--task takes {len(chosen):,}" if args.task else "some of each are held out, and --task selects some"
+        print(f"tasks, with their numbers of episodes: {listed}; {advice}")
+    return {number: entry for number, entry in listing.items() if task_of(entry) in chosen}
+
+
+def read_tables(root: Path, features: list[str], chosen: range, by_name: bool = False) -> dict[int, list[pd.DataFrame]]:
+    """The rows of each episode, with the file and the row that they come from.
+
+    by_name: whether a file's name tells its episode, rather than its episode_index.
+    """
+    episodes = defaultdict(list)
+    for path in sorted((root / "data").rglob("[!.]*.parquet")):
+        with skipping(path), pq.ParquetFile(path) as file:
+            names = file.schema_arrow.names
+            if missing := [name for name in ("episode_index", *features) if name not in names]:
+                raise ValueError(f"it has no column {missing[0]}")
+            scalars = [name for name in ("episode_index", *ORDER_COLUMNS) if name in names]
+            table = file.read([*scalars, *features]).to_pandas(ignore_metadata=True)
+            for name in scalars:
+                if table[name].dtype == object:  # lists of one number
+                    table[name] = np.concatenate(table[name].tolist())
+            if by_name:
+                table["episode_index"] = numbering.number_in_name(path)
+            for number, rows in table.assign(file=path, row=np.arange(len(table))).groupby("episode_index"):
+                if int(number) in chosen:
+                    episodes[int(number)].append(rows)
+    return episodes
+
+
+def ordered_rows(parts: list[pd.DataFrame]) -> pd.DataFrame:
+    if not parts:
+        raise UserError("no readable table has its rows")
+    rows = pd.concat(parts)
+    for column in ORDER_COLUMNS:
+        if column in rows:
+            if rows[column].duplicated().any() or rows[column].isna().any():
+                raise UserError(f"{rows['file'].iloc[-1]} repeats or lacks values of {column}")
+            return rows.sort_values(column)
+    return rows
+
+
+def named_actions(
+    rows: pd.DataFrame, features: list[str], columns: Sequence[str] = (), names: dict[str, list[str]] | None = None
+) -> Actions:
+    if not features:
+        return Actions(np.empty((len(rows), 0)))
+    path = rows["file"].iloc[0]
+    arrays = {}
+    with media.naming(path):
+        for name in features:
+            values = np.stack(rows[name].tolist()) if rows[name].dtype == object else rows[name].to_numpy()
+            arrays[name] = np.array(values.tolist()) if values.dtype == object else values
+        actions = join_arrays(path, arrays, columns, names)
+        for column in np.flatnonzero(is_damaged(actions.values[:-1]).any(axis=0)):
+            raise ValueError(f"{(actions.titles or [])[column]} has values that are not finite; {CHOOSE}")
+    return actions
+
+
+def is_whole(rows: pd.DataFrame, entry: dict[str, Any]) -> bool:
+    has_gaps = "frame_index" in rows and (np.diff(rows["frame_index"]) != 1).any()
+    return not has_gaps and len(rows) == entry.get("length", len(rows))
+
+
+def episode_times(
+    clip: Path, times: np.ndarray, rows: pd.DataFrame, entry: dict[str, Any], fps: float, starts: Sequence[float] = ()
+) -> np.ndarray:
+    """Of the `times` of a video's frames, the one for each row. starts: when each episode in that video begins."""
+    half = 0.5 / fps
+    begin = entry.get("from_timestamp", times[0])
+    end = entry.get("to_timestamp", np.inf)
+    times = times[begin - half < times]
+    # Some converters store the time of the last frame as the end. That frame must not be the next episode's first.
+    is_inclusive = np.sum(times < end - half) < len(rows) and all(abs(start - end) > half for start in starts)
+    times = times[times < (end + half if is_inclusive else end - half)]
+    if len(times) == len(rows):
+        return times
+    if len(times) > len(rows) and "timestamp" in rows and is_whole(rows, entry):
+        wanted = begin + rows["timestamp"].to_numpy(np.float64)
+        nearest = times[np.searchsorted((times[:-1] + times[1:]) / 2, wanted)]
+        if (abs(nearest - wanted) < half).all() and (np.diff(nearest) > 0).all():
+            tqdm.write(f"{clip}: skipped {len(times) - len(rows)} frames that no row's timestamp names")
+            return nearest
+    raise UserError(f"{clip} has {len(times)} frames for {len(rows)} rows in {rows['file'].iloc[0]}")
+
+
+def cells_from(path: Path, column: str, start: int) -> Iterator[tuple[int, Any]]:
+    """Row numbers and cells of a column from `start` on, without loading all of it."""
+    with pq.ParquetFile(path, buffer_size=1 << 20, pre_buffer=False) as file:
+        starts = np.cumsum([0, *(file.metadata.row_group(group).num_rows for group in range(file.num_row_groups))])
+        first = int(np.searchsorted(starts, start, "right")) - 1
+        row = int(starts[first])
+        for batch in file.iter_batches(32, range(first, file.num_row_groups), [column], use_threads=False):
+            if row + len(batch) > start:
+                yield from enumerate(batch[0], row)
+            row += len(batch)
+
+
+def table_frames(root: Path, camera: str, places: list[tuple[Path, int]], numbers: np.ndarray) -> Iterator[np.ndarray]:
+    for path, group in itertools.groupby((places[number] for number in numbers), lambda place: place[0]):
+        with media.naming(path):
+            previous = np.inf
+            for _, wanted in group:
+                if wanted < previous:
+                    cells = cells_from(path, camera, wanted)
+                previous = wanted
+                image = next(cell for row, cell in cells if row == wanted).as_py()
+                if isinstance(image, dict):
+                    image = image.get("bytes") or (root / image["path"]).read_bytes()
+                yield decode_image(image, deep=True)
+
+
+def read_lerobot(args: Lerobot) -> list[Recording]:
+    chosen = args.episode_range()
+    root = fetch(args.folder, ["meta/*"])
+    info = read_info(root)
+    videos = [name for name, dtype in info["features"].items() if dtype == "video"]
+    cameras = videos + [name for name, dtype in info["features"].items() if dtype == "image"]
+    camera = choose_camera(args.folder, cameras, args.camera or (videos[0] if len(videos) == 1 else None))
+    if len(cameras) > 1:
+        print(f"camera: {camera}, of {', '.join(cameras)}")
+    others = [name for name in info["features"] if name not in cameras]
+    features = choose_actions(args.folder, others, "none" if args.actions else args.action)
+    everything = read_listing(root, info, camera)
+    listing = of_tasks({number: entry for number, entry in everything.items() if number in chosen}, args)
+
+    files = [f"videos/*{camera}/*", f"images/*{camera}/*"]
+    if (args.episodes or args.task) and camera in videos:
+        files = []
+        for number, entry in listing.items():
+            with skipping(root / "meta", f"episode {number}"):
+                files.append(video_name(info, camera, entry))
+    fetch(args.folder, ["data/*", *files])
+    has_all_videos = camera in videos and (Path(args.folder).is_dir() or not (args.episodes or args.task))
+    by_name = numbering.goes_by_names(root, {*everything}, camera if has_all_videos else None, chosen)
+    tables = read_tables(root, features, chosen, by_name)
+
+    frame_checksums = functools.lru_cache(4)(video_index.frame_checksums)  # in v3.0 a video holds many episodes
+    starts = defaultdict(list)
+    for entry in everything.values():
+        starts[entry.get("chunk_index"), entry.get("file_index")].append(entry.get("from_timestamp") or 0)
+    recordings = []
+    lengths = {}  # of each episode: its rows, and the frames of its video
+    for number in tqdm([*listing, *sorted(tables.keys() - everything.keys())], "looking at episodes", disable=None):
+        name = f"episode {number}"
+        with skipping(root / "meta", name):
+            if number not in listing:
+                raise UserError(f"{root / 'meta'} does not list it")
+            rows = ordered_rows(tables.pop(number, []))
+            frames = np.arange(len(rows))
+            read_frames = None
+            fingerprint = ""
+            if camera in videos:
+                clip = root / video_name(info, camera, listing[number])
+                stored, checksums = frame_checksums(clip)
+                lengths[number] = (len(rows), len(stored))
+                in_video = starts[listing[number].get("chunk_index"), listing[number].get("file_index")]
+                times = episode_times(clip, stored, rows, listing[number], info["fps"], in_video)
+                fingerprint = fingerprints.of_packets(checksums[np.searchsorted(stored, times)])
+            else:
+                clip = rows["file"].iloc[0]
+                if not is_whole(rows, listing[number]):
+                    raise UserError(f"{clip} lacks some of its rows")
+                times = frames / info["fps"]
+                read_frames = functools.partial(table_frames, root, camera, list(zip(rows["file"], rows["row"])))
+            actions = named_actions(rows, features, args.action_columns or (), info["names"])
+            actions = by_position(actions, len(rows), args.action_shift or 0)
+            recording = Recording(clip, name, times, frames, actions.values, action_names=actions.titles)
+            recording = replace(
+                recording, logged=actions.logged, fingerprint=fingerprint, task=task_of(listing[number])
+            )
+            recordings.append(replace(recording, read_frames=read_frames, skip_if_broken=True))
+    numbering.check_lengths(root, lengths)
+    recordings = as_upright_rgb(recordings, args)
+    if args.actions and recordings:
+        add_actions(recordings, args.actions, args)
+    return recordings

@@ -1,0 +1,123 @@
+"""A folder of videos or image sequences, with optional masks and actions."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import tyro
+from tqdm import tqdm
+
+from common import media
+from common.cli import UserError
+from lamtools.importers import masks
+from lamtools.importers.dataset import resume
+from lamtools.importers.files import video_index
+from lamtools.importers.files.folders import Clip, find_clips, report_unused, search_clips
+from lamtools.importers.readers import fingerprints
+from lamtools.importers.readers.companions import add_actions, check_distinct, companion
+from lamtools.importers.readers.pixels import as_upright_rgb
+from lamtools.importers.recordings import SPLITS, Recording, Settings
+
+
+@dataclass(frozen=True, kw_only=True)
+class Videos(Settings):
+    """A folder of recordings: videos (mp4, avi, mov, mkv, webm, gif ...) or folders of images."""
+
+    folder: tyro.conf.Positional[Path]
+    """folder of the videos"""
+    camera: str | None = None
+    """with several cameras: a part of the paths to import, such as color_0; wildcards are allowed"""
+    masks: Path | None = None
+    """folder of masks, named as the recordings: for clip.mp4 a folder clip of images, clip.npy or clip.npz"""
+    mask_labels: tuple[str, ...] | None = None
+    """labels (3), or colors (255,0,0), that are the agent; None: everything but the background"""
+    source_fps: float | None = None
+    """frame rate of folders of images, from which --fps then takes some; None: --fps"""
+
+
+def read_images(folder: Path, names: list[str], numbers: np.ndarray, deep: bool = False) -> Iterator[np.ndarray]:
+    return (media.read_image(folder / names[number], deep) for number in numbers)
+
+
+def as_recording(clip: Clip, split: str | None, args: Videos) -> Recording:
+    fingerprint = ""
+    if clip.images:
+        if "fps" in args.inherited and not args.source_fps:
+            raise UserError(
+                f"{clip.path}: images store no frame rate; give it with --source-fps, for --fps {args.fps:g}"
+            )
+        times = np.arange(len(clip.images)) / (args.source_fps or args.fps or 1)
+    elif clip.path.suffix.lower() == ".gif":
+        times = video_index.frame_times(clip.path)
+    else:
+        times, checksums = video_index.frame_checksums(clip.path)
+        fingerprint = fingerprints.of_packets(checksums)
+    return Recording(
+        clip.path,
+        name=str(clip.path.relative_to(args.folder)),
+        times=times,
+        frames=np.arange(len(times)),
+        action=np.empty((len(times), 0)),
+        split=split,
+        read_frames=partial(read_images, clip.path, clip.images, deep=True) if clip.images else None,
+        has_clock=bool(not clip.images or args.source_fps or args.fps),
+        fingerprint=fingerprint,
+    )
+
+
+def add_masks(recordings: list[Recording], folder: Path, args: Videos) -> set[str]:
+    """Finds and checks the masks of each recording. Returns the absolute paths of their files."""
+    paths = [companion(folder, recording.clip, args.folder, masks.SUFFIXES) for recording in recordings]
+    check_distinct(recordings, paths)
+    readers = []
+    for recording, path in zip(tqdm(recordings, "looking at masks", disable=None), paths):
+        frames = len(recording.times)
+        recording.masks = path
+        reader = masks.open_masks(path, frames, args.mask_labels or (), args.camera)
+        if reader.files.count != frames:
+            raise UserError(
+                f"{recording.clip} has {frames} frames, but {reader.files.count} masks in {recording.masks}"
+            )
+        recording.mask_reader = reader
+        readers.append(reader)
+    masks.report(folder, readers)
+    return {os.path.abspath(path) for reader in readers for path in reader.files.paths()}
+
+
+def read_videos(args: Videos, only_frames: bool = False) -> list[Recording]:
+    """only_frames: without masks and actions, and without listing unused files."""
+    if (args.mask_labels and not args.masks) or ((args.action_columns or args.action_shift) and not args.actions):
+        raise UserError("--mask-labels needs --masks, and --action-columns and --action-shift need --actions")
+    if args.source_fps is not None and not 0 < args.source_fps < np.inf:
+        raise UserError("--source-fps must be positive")
+    has_splits = all((args.folder / split).is_dir() for split in SPLITS)
+    if has_splits and args.test is not None:
+        raise UserError(f"{args.folder} is already split into train and test; leave out --test")
+    companions = [folder for folder in (args.masks, args.actions) if folder]
+    excluded = {folder.resolve() for folder in companions}
+    meta = resume.read_meta(args.data_dir / args.name)
+    is_begun = bool(resume.written_shards(args.data_dir / args.name, meta))
+    recordings = []
+    used: set[str] = set()
+    for split in SPLITS if has_splits else (None,):
+        clips = find_clips(args.folder / (split or ""), args.camera, excluded, is_begun)
+        if args.second_camera:
+            used.update(*map(Clip.files, search_clips(args.folder / (split or ""), args.second_camera, excluded)))
+        chosen = args.episode_range()
+        for clip in tqdm(clips[chosen.start : chosen.stop], "looking at clips", disable=None):
+            recordings.append(as_recording(clip, split, args))
+            used |= clip.files()
+    recordings = as_upright_rgb(recordings, args)
+    if only_frames:
+        return recordings
+    if args.masks and recordings:
+        used |= add_masks(recordings, args.masks, args)
+    if args.actions and recordings:
+        used |= add_actions(recordings, args.actions, args)
+    report_unused([args.folder, *companions], used)
+    return recordings

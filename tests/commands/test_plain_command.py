@@ -1,0 +1,428 @@
+"""A method script without a preset or a dataset, and one that meets another preset's dataset. All sizes are tiny."""
+
+import gc
+import importlib
+import os
+import re
+import runpy
+import shlex
+import shutil
+import subprocess
+import sys
+from functools import partial
+from pathlib import Path
+from unittest import mock
+
+import fake_gpu
+import gpu_memory
+import pooch
+import pytest
+import torch
+import tyro
+from checkout import ROOT
+from PIL import Image
+
+import make_dataset
+import make_masks
+import masklam
+from common import cli, missing_data, pictures
+from common.cli import UserError, read_json
+from lamtools.experiments.runs import read_runs
+from lamtools.segmentation.student import Student, save_student
+
+pytestmark = pytest.mark.slow
+
+DATA = Path("data/cheetah-run")
+SMALL = "--num-videos 1 --image-size 32 --episode-length 10 --train-transitions 40 --test-transitions 10 "
+SMALL += "--shard-transitions 20 --workers 1 --quality fast"
+TINY = "--lam-updates 1 --decoder-updates 1 --policy-updates 1 --batch-size 4 --latent-dim 4 --probe-size 5 "
+TINY += "--idm-scale 1 --fdm-scale 1 --policy-scale 1 --eval-episodes 1 --eval-steps 2 --eval-envs 1 --num-labels 30"
+CPU = f"python masklam.py {TINY} --device cpu --no-compile"
+GPU = f"python masklam.py {TINY} --device meta --compile --mask-source sam"
+
+
+def run(command, sizes=""):
+    """Runs a command line in this process. Datasets are small, and `sizes` changes them further."""
+    _, script, *words = shlex.split(command)
+    if script == "-m":
+        script = f"{words.pop(0)}.py"
+    if script.endswith("make_dataset.py"):
+        words += f"{SMALL} {sizes}".split()
+    argv = [script if Path(script).exists() else str(ROOT / script), *words]
+    gc.collect()  # an interrupted run's lock
+    with mock.patch.multiple(sys, argv=argv, orig_argv=["python", *argv]):
+        runpy.run_path(argv[0], run_name="__main__")
+
+
+def parsed(command):
+    """The defaults that a script chooses for a command line."""
+    with mock.patch.object(tyro, "cli", side_effect=InterruptedError) as parse, pytest.raises(InterruptedError):
+        run(command)
+    return parse.call_args.kwargs["default"]
+
+
+def proposed(message):
+    return re.search("`(.*?)`", str(message))[1]
+
+
+def only_result(runs="runs"):
+    (path,) = Path(runs).rglob("result.json")
+    return read_json(path)
+
+
+@pytest.fixture(autouse=True)
+def workspace(tmp_path, monkeypatch):
+    """An empty folder without a network. A random segmenter stands in for distillation."""
+    monkeypatch.chdir(tmp_path)
+    save_student(Student(32), Path("student.pt"))
+
+    def call(script, folder, *flags, is_quiet=False):
+        flags = ["--data-dir", str(folder.parent), *flags]
+        try:
+            if script == "make_dataset.py":
+                run(shlex.join(["python", script, *flags]))
+            else:
+                make_masks.main(make_masks.parse_args([*flags, "--student", "student.pt", "--device", "cpu"]))
+        except UserError as error:
+            print(error)
+            return False
+        return True
+
+    monkeypatch.setattr(missing_data, "call", call)
+    monkeypatch.setattr(cli, "end_on_interrupt", lambda: None)
+    monkeypatch.setattr(cli, "in_processes", lambda work, jobs, *_: [work(*job) for job in jobs])
+    monkeypatch.setattr(pooch, "HTTPDownloader", mock.Mock(side_effect=OSError("no network")))
+    for name in ("frame_rows", "curves", "contact_sheet"):
+        monkeypatch.setattr(pictures, name, lambda *args, **kwargs: None)
+
+
+@pytest.mark.parametrize("script", ["lapo", "masklam", "laom_labels", "laof", "lapo_slots"])
+def test_without_a_gpu_a_copy_of_each_method_takes_the_laptop_preset(script, monkeypatch, capsys):
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
+    shutil.copy(ROOT / f"{script}.py", "mine.py")
+    assert parsed("python mine.py --env push --track=False").laptop
+    for flags in ("--no-laptop", "--laptop false", "--quick", "--device meta", "--env robot"):
+        assert not parsed(f"python mine.py {flags}").laptop, flags
+    capsys.readouterr()
+    with pytest.raises(SystemExit):
+        run("python mine.py --help")
+    assert "would take days" not in capsys.readouterr().out
+    assert not Path("data").exists()
+
+
+def test_without_a_gpu_it_says_so_first_and_resumes_after_each_step(capsys):
+    command = f"{CPU} --mask-source sam --stages lam"
+    for step in ("common.cli.keep_settings", "common.cli.write_arrays", "make_masks.main", "common.run.Run.save"):
+        with mock.patch(step, side_effect=InterruptedError), pytest.raises(InterruptedError):
+            run(command)
+        assert re.match("Without a GPU .* days, so this runs --laptop\n", capsys.readouterr().out)
+    run(command)
+    (row,) = read_runs(Path("runs")).itertuples()
+    assert "laptop" in row.notes and row.folder.parent.name.startswith("laptop_")
+    for same in (command, f"{command} --laptop"):
+        run(same)
+        assert f"{row.folder} is finished" in capsys.readouterr().out
+    assert parsed("python baselines/bc.py --device cpu").laptop
+    assert not parsed("python make_dataset.py").laptop
+
+
+def test_a_program_with_the_papers_arguments_starts_nothing_on_a_cpu():
+    with pytest.raises(UserError, match="no dataset"):
+        masklam.main(masklam.Args(device="cpu"))
+    assert not Path("data").exists()
+
+
+@pytest.mark.parametrize("env", ["cheetah-run", "push"])
+def test_the_starter_has_the_papers_distractors_and_enough_labels(env):
+    starter, paper = parsed(f"python make_dataset.py --env {env} --starter"), make_dataset.defaults(env, False)
+    changed = {name for name, value in vars(paper).items() if getattr(starter, name) != value}
+    assert changed <= {"starter", "train_transitions", "test_transitions", "renders", "expert"}
+    assert starter.train_transitions >= max(masklam.defaults(env, False).num_labels)
+    assert make_dataset.gigabytes_of(starter, starter.train_transitions + starter.test_transitions) < 10
+
+
+@pytest.fixture
+def losses(monkeypatch):
+    """A fake GPU, and the losses that were computed on it."""
+    losses = []
+
+    def on_cuda(loss_fn, *args):
+        with fake_gpu.cuda_with_autocast():
+            losses.append(loss_fn(*args)["loss"])
+        return {"loss": torch.zeros((), requires_grad=True)}
+
+    autocast = torch.autocast
+    monkeypatch.setattr(torch, "autocast", lambda kind, *a, **k: autocast(kind.replace("meta", "cpu"), *a, **k))
+    monkeypatch.setattr(torch, "compile", lambda loss_fn, **options: partial(on_cuda, loss_fn))
+    with fake_gpu.MetaDevice():
+        yield losses
+
+
+@pytest.mark.filterwarnings("ignore:.*copying from a non-meta parameter")
+def test_with_a_gpu_it_makes_the_starter_and_trains_the_papers_networks(losses, capsys):
+    Path("clips/ImageSets/2017").mkdir(parents=True)
+    for clip in ("train", "val"):
+        Path(f"clips/ImageSets/2017/{clip}.txt").write_text(clip)
+        Path(f"clips/JPEGImages/480p/{clip}").mkdir(parents=True)
+        for frame in range(3):
+            Image.effect_noise((48, 32), 50).convert("RGB").save(f"clips/JPEGImages/480p/{clip}/{frame:05d}.jpg")
+    command = f"{GPU} --clips-dir clips"
+    with mock.patch("common.cli.write_arrays", side_effect=InterruptedError), pytest.raises(InterruptedError):
+        run(command)
+    cost = capsys.readouterr().out
+    assert re.search(r"GB.*minutes.*paper's 9,000,000.*Rendering", cost, re.S)
+    run(command)
+    assert [(loss.device, loss.dtype) for loss in losses] == [(fake_gpu.CUDA, torch.float32)] * 3
+    (row,) = read_runs(Path("runs")).itertuples()
+    assert "starter" in row.notes and row.folder.parent.name.startswith("starter_")
+    result = only_result()
+    assert result["distilled"] and "policy-30" in result and not result["args"]["laptop"]
+    assert missing_data.preset_of(DATA) == "starter" and read_json(DATA / "meta.json")["backgrounds"] == "davis"
+    run(command)
+    assert "is finished" in capsys.readouterr().out
+
+    run(f"{CPU} --laptop --stages lam")
+    assert missing_data.preset_of(Path("data/laptop/cheetah-run")) == "laptop"
+    assert "--data-dir data/laptop" in only_result(next(Path("runs").rglob("laptop_*")))["stages"]["lam"]["command"]
+
+    with pytest.raises(UserError, match=r"another preset \(--starter\)") as error:
+        run("python make_dataset.py")
+    run(proposed(error.value))
+    run(proposed(cost), "--davis-dir clips --expert student")
+    assert "starter" not in read_json(Path("data/paper/cheetah-run/meta.json"))
+
+
+def test_without_davis_one_line_gives_a_way_on(capsys):
+    command = f"{CPU} --no-laptop --mask-source sam --stages lam"
+    with pytest.raises(UserError, match="the same command resumes"):
+        run(command)
+    line = capsys.readouterr().out.splitlines()[-1]
+    assert line.startswith("DAVIS cannot be downloaded (no network)")
+    run(proposed(line))
+    run(command)
+    assert only_result()["distilled"]
+
+
+@pytest.mark.parametrize(("first", "flags"), [("quick", "--laptop"), ("laptop", ""), ("starter", "--quick")])
+def test_a_run_on_another_presets_data_works_as_before_and_says_so_first(first, flags, capsys):
+    run(f"python make_dataset.py --{first} --backgrounds synthetic --data-dir mine")
+    capsys.readouterr()
+    run(f"{CPU} --stages lam --data_dir=mine {flags}")
+    line = capsys.readouterr().out.splitlines()[0]
+    assert line.startswith(f"warning: mine/cheetah-run is the dataset of --{first}.")
+    assert only_result()["args"]["laptop"] == (flags == "--laptop")
+    run(proposed(line))
+    assert "is the dataset of" not in capsys.readouterr().out
+    assert len(list(Path("runs").rglob("lam.pt"))) == 2
+
+
+@pytest.mark.parametrize(
+    ("first", "flags", "cause"),
+    [
+        ("quick", "--laptop --mask-source sam", "not 30 to label"),
+        ("laptop", "", "not 30 to label.*or add --laptop"),
+        ("laptop", "--laptop --no-distractors", "no clean frames"),
+    ],
+)
+def test_data_that_cannot_serve_is_refused_with_a_command_that_works(first, flags, cause):
+    run(f"python make_dataset.py --{first} --backgrounds synthetic", "--train-transitions 20")
+    with pytest.raises(UserError, match=f"is the dataset of --{first}: .*{cause}") as error:
+        run(f"{CPU} --no-policy-mask --data-dir data {flags}")
+    assert not Path("runs").exists()
+    run(proposed(error.value))
+    assert "policy-30" in only_result()
+
+
+def test_a_dataset_that_a_clean_run_began_gets_the_other_masks():
+    run(f"{CPU} --stages lam --laptop --no-distractors")
+    run(f"{CPU} --stages lam --laptop --mask-source sam --runs-dir second")
+    assert only_result("second")["distilled"]
+
+
+@pytest.mark.parametrize(
+    ("command", "gib", "bfloat16", "reason"),
+    [
+        ("masklam.py", 7.8, True, "has 7.8 GiB, .* need about 9"),
+        ("masklam.py", 15, False, "has no bfloat16.*"),
+        ("masklam.py", 15, True, None),
+        ("laom_labels.py --env push", 15, True, "need about 17"),
+        ("masklam.py --no-laptop", 7.8, True, None),
+        ("masklam.py --batch-size 128", 7.8, True, None),
+    ],
+)
+def test_the_gpu_decides_the_preset_before_any_data_is_made(command, gib, bfloat16, reason, monkeypatch, capsys):
+    monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
+    with fake_gpu.cards(gib, bfloat16):
+        default = parsed(f"python {command}")
+    assert default.encoder == ("patch" if reason else "impala") and not Path("data").exists()
+    assert re.fullmatch(f"The Fake GPU .*{reason}, so this runs --laptop\n" if reason else "", capsys.readouterr().out)
+
+
+def test_a_small_gpu_stays_with_the_preset_of_the_dataset_that_it_began():
+    with fake_gpu.cards(7.8):
+        with mock.patch("common.cli.write_arrays", side_effect=InterruptedError), pytest.raises(InterruptedError):
+            run("python masklam.py --device cuda")
+        assert missing_data.preset_of(DATA) == "laptop"
+        assert all(parsed(f"python {script} --device cuda").laptop for script in ("masklam.py", "baselines/bc.py"))
+        cli.write_json(DATA / "meta.json", {})  # a dataset of the user's
+        assert not parsed("python masklam.py --device cuda").laptop
+
+
+def choice(command):
+    """The preset that a method script takes, and its dataset."""
+    seen = []
+
+    def note(args, script):
+        seen.append(args)
+        raise InterruptedError
+
+    with mock.patch.object(missing_data, "make_missing_data", note), pytest.raises(InterruptedError):
+        run(command)
+    return "laptop" if seen[0].laptop else "quick" if seen[0].quick else None, str(seen[0].data_dir)
+
+
+def stored_run(folder, **settings):
+    cli.write_json(Path(folder, "args.json"), settings)
+    Path(folder, "lam.pt").touch()
+
+
+@pytest.mark.parametrize(("data_dir", "flags"), [("data", ""), ("scratch", "--data-dir scratch")])
+def test_a_small_card_falls_back_beside_a_starter_unless_the_run_has_begun(data_dir, flags):
+    cli.write_json(Path(data_dir, "cheetah-run/meta.json"), {"starter": True})
+    stored_run("runs/masklam/cheetah-run/starter/seed1", **{"data.starter": True})
+    with fake_gpu.cards(11.6):
+        assert choice(f"python masklam.py --device cuda {flags}") == (None, data_dir)
+        assert choice(f"python laom_labels.py --device cuda {flags}") == ("laptop", f"{data_dir}/laptop")
+        assert choice(f"python laom_labels.py --device cuda --no-laptop {flags}") == (None, data_dir)
+    with fake_gpu.cards(7.8):
+        assert choice(f"python masklam.py --device cuda {flags}") == (None, data_dir)
+
+
+def test_runs_stay_with_another_presets_dataset_if_they_began_on_it_or_chose_it():
+    cli.write_json(DATA / "meta.json", {"quick": True})
+    assert choice("python masklam.py --device cpu") == ("laptop", "data/laptop")
+    assert choice("python masklam.py --device cpu --laptop --data-dir data") == ("laptop", "data")
+    assert not parsed("python baselines/bc.py --device cpu").laptop  # it makes no dataset
+    stored_run("runs/masklam/cheetah-run/laptop/seed1", laptop=True, **{"data.quick": True})
+    assert choice("python masklam.py --device cpu --laptop") == ("laptop", "data")
+
+
+def on_page(page, start):
+    """The first command of a page that begins with these words."""
+    return re.search(rf"^python {start}[^#\n]*", (ROOT / page).read_text(), re.MULTILINE)[0]
+
+
+# What a user types on a large GPU, and the preset of the dataset that it must get.
+MANUAL = [
+    (on_page("README.md", "masklam.py"), "starter"),
+    (on_page("docs/install.md", "-m masklam"), "quick"),
+    (on_page("docs/data.md", "make_dataset.py"), "quick"),
+    (on_page("docs/reproduce.md", "make_dataset.py"), None),
+    (on_page("docs/reproduce.md", "reproduce.py main-table") + " --methods MaskLAM@GT --seeds 1", None),
+    (
+        on_page("docs/reproduce.md", "reproduce.py defaults") + " --env cheetah-run --methods MaskLAM --seeds 1",
+        "laptop",
+    ),
+]
+
+
+def begin(command, capsys):
+    """Follows a command, or its plan, as far as the settings of its dataset. Returns that dataset's folder."""
+    if "reproduce.py" in command:
+        capsys.readouterr()
+        run(command)
+        *making, command = capsys.readouterr().out.splitlines()
+        for line in making:
+            if "make_dataset" in line:
+                begin(line.partition(" && ")[0], capsys)
+    if "make_dataset" not in command:
+        preset, data_dir = choice(command)
+        if not Path(data_dir, DATA.name).exists():
+            begin(
+                f"python make_dataset.py --{preset or 'starter'} --backgrounds synthetic --data-dir {data_dir}", capsys
+            )
+        return Path(data_dir, DATA.name)
+
+    def write_settings(args):  # in place of the first call of its main
+        meta = args.data_dir / args.env / "meta.json"
+        if meta.exists():
+            make_dataset.require_same_flags(args)
+        cli.write_json(meta, make_dataset.settings_of(args) | {"shards": {"train": 1}})
+        raise InterruptedError(meta.parent)
+
+    with mock.patch("common.arguments.convert_paths", write_settings), pytest.raises(InterruptedError) as stop:
+        run(command)
+    return stop.value.args[0]
+
+
+@pytest.mark.parametrize("first", range(len(MANUAL)))
+def test_the_manuals_commands_get_their_own_datasets_in_any_order(first, monkeypatch, capsys):
+    """Each command comes first once, and the others follow forwards and backwards."""
+    monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
+    order = MANUAL[first:] + MANUAL[:first]
+    for command, preset in order + order[::-1]:
+        with fake_gpu.cards(80):
+            assert missing_data.preset_of(begin(command, capsys)) == preset, command
+    assert len(list(Path("data").rglob("meta.json"))) == 4
+
+
+@pytest.mark.filterwarnings("ignore:Accessing the data pointer")
+@pytest.mark.parametrize("script", gpu_memory.METHODS)
+def test_the_need_of_a_script_is_its_count_on_fake_tensors(script):
+    counted = {suite: gpu_memory.with_margin(gpu_memory.tensor_gib(script, suite)) for suite in gpu_memory.ENVS}
+    assert importlib.import_module(script).GPU_GIB == counted
+    assert "| `{}.py` | {dcs} | {dmw} |".format(script, **counted) in (ROOT / "docs/install.md").read_text()
+
+
+def test_a_full_gpu_ends_a_run_with_one_line(data_dir, capsys):
+    full = 'raise torch.OutOfMemoryError("CUDA out of memory. Tried to allocate 2.00 GiB")'
+    Path("mine.py").write_text((ROOT / "masklam.py").read_text().replace('logs["loss"].backward()', full))
+    command = [sys.executable, "mine.py", *CPU.split()[2:], "--env", "planted", "--data-dir", data_dir]
+    ended = subprocess.run(command, env=os.environ | {"PYTHONPATH": str(ROOT)}, capture_output=True, text=True)
+    assert ended.returncode == 1 and "Traceback" not in ended.stderr
+    assert re.match("mine.py: the GPU ran out of memory; halve --batch-size.*--laptop", ended.stderr.splitlines()[-1])
+    cli.report_error(RuntimeError, RuntimeError("another cause"), None)
+    assert "RuntimeError: another cause" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("flags", "updates"),
+    [("", [10_000, 10_000]), ("--lam-epochs 3 --policy-updates 7", [30, 7])],
+)
+def test_the_starter_gets_enough_updates_unless_the_user_counts_them(flags, updates, losses):
+    run("python make_dataset.py --starter --backgrounds synthetic")
+    with mock.patch("common.training.Progress", return_value=mock.Mock(steps=[], start=0)) as progress:
+        run(f"{GPU} --mask-source gt --lam-updates None --policy-updates None {flags}")
+    assert [call.args[5] for call in progress.call_args_list] == [*updates, 1]
+
+
+@pytest.mark.parametrize(
+    ("renderer", "flags", "quality"),
+    [("llvmpipe", "", "smooth"), ("llvmpipe", "--quality full", "full"), ("Fake GPU", "", "full")],
+)
+def test_software_renders_a_cheaper_starter_which_resumes_anywhere(renderer, flags, quality, monkeypatch, capsys):
+    monkeypatch.setitem(globals(), "SMALL", SMALL.removesuffix("--quality fast"))
+    command = "python make_dataset.py --starter --backgrounds synthetic"
+    with mock.patch("common.sim.rendering.describe_renderer", return_value=renderer):
+        run(f"{command} {flags}")
+    assert ("so this takes --quality smooth" in capsys.readouterr().out) == (quality == "smooth")
+    shard = DATA / "test/00000.h5"
+    before = shard.read_bytes()
+    shard.unlink()
+    other = "Fake GPU" if quality == "smooth" else "llvmpipe"
+    with mock.patch("common.sim.rendering.describe_renderer", return_value=other):
+        run(command)
+    assert read_json(DATA / "meta.json")["quality"] == quality and shard.read_bytes() == before
+
+
+def test_a_run_names_an_easier_dataset_and_ends_with_its_results_and_files(capsys):
+    run("python make_dataset.py --laptop --camera-scale 0 --color-scale 0")
+    for _ in range(2):  # also when it is finished
+        run(f"{CPU} --laptop --capture-video --eval-episodes 2 --variant x")
+        output = capsys.readouterr().out
+        result = only_result()
+        nmse, score, video, metrics = output.splitlines()[-4:]
+        assert f"{result['trained']['nmse']:.3f}, against {result['untrained']['nmse']:.3f} untrained" in nmse
+        assert re.fullmatch(r"Policy from 30 labels: return \d+ \(95% CI -?\d+ to \d+\)", score)
+        assert "policy-30.mp4" in video and all(Path(line.split()[1]).is_file() for line in (video, metrics))
+        assert "has a fixed camera and colors" in output

@@ -1,0 +1,216 @@
+"""--policy-mask, --pretrain-encoder and --censored-loss: the policy for the Control Suite's distractors."""
+
+import shutil
+from dataclasses import replace
+from unittest import mock
+
+import h5py
+import numpy as np
+import planted
+import pytest
+import shortcuts
+import tiny_runs
+import torch
+from lamtools.segmentation.foreground import Foreground, with_masks_of
+from tiny_runs import CLIPS, MASKED
+
+import masklam
+from benchmarks import nmse, policy, ten_episodes
+from common import cloning
+from common.cli import UserError, read_json, write_arrays, write_json
+from common.data import Dataset
+from common.installation import ROOT
+from common.masks import iou
+from lamtools.segmentation.student import Student, save_student
+from trained.control import Controller
+from trained.inference import TrainedRun
+
+CPU = torch.device("cpu")
+FLOOR = (20, 40, 70)
+
+
+def write_scenes(folder):
+    """The planted square above a floor. Each episode's sky has one of four colors, and actions are the position."""
+    data_dir = planted.write(folder / "data", train=40, test=4, size=16, plain=True, shards=1)
+    for path in data_dir.glob("planted/*/*.h5"):
+        with h5py.File(path, "r+") as file:
+            frames, action = file["video/observation"][:], file["action"][:]
+            masks = np.unpackbits(file["video/mask"][:], axis=1).reshape(-1, 16, 16, 1)
+            scenes = np.empty_like(frames)
+            scenes[:] = (100 + 16 * (np.arange(len(frames)) // 26 % 4))[:, None, None, None]
+            scenes[:, 12:] = FLOOR
+            file["video/observation"][:] = np.where(masks, frames, scenes)
+            file["action"][:] = np.nan_to_num(np.roll(action, 1, axis=0)) + 0 * action
+    return data_dir
+
+
+def clone(folder, data_dir, flags):
+    words = f"--env planted --data-dir {data_dir} --variant x {CLIPS} {MASKED} {flags}"
+    tiny_runs.run("baselines.bc", folder, *words.split())
+    return folder / "runs/bc/planted/x/seed1"
+
+
+@pytest.fixture(scope="module")
+def scenes(tmp_path_factory):
+    return write_scenes(tmp_path_factory.mktemp("scenes"))
+
+
+@pytest.fixture(scope="module")
+def finished(scenes):
+    return clone(scenes.parent, scenes, "--num-labels 1000 --policy-updates 100 --policy-lr 3e-3")
+
+
+def test_it_learns_and_brings_its_segmenter_along(finished, scenes, tmp_path):
+    assert read_json(finished / "result.json")["policy-1000"]["open_loop"] < 0.2
+    test_set = Dataset(scenes, "planted", "test")
+    frames, true = test_set.read("frames", np.arange(20)[None])[0].numpy(), test_set.rows["action"][:20]
+    shutil.copytree(finished, tmp_path / "run", ignore=shutil.ignore_patterns("segmenter.pt", "policy-encoder-*"))
+    controller = Controller(tmp_path / "run", "cpu")
+    assert np.square([controller(frame) for frame in frames] - true).mean() < 0.2 * true.var()
+
+
+def test_the_head_trains_on_a_frozen_encoder(finished):
+    first, second = (torch.load(finished / f"{stage}-1000.pt")["model"] for stage in ("policy-encoder", "policy"))
+    encoder = [name for name in second if name.startswith("encoder.")]
+    assert encoder and all(first[name].equal(second[name]) for name in encoder)
+    assert first["encoder.0.layers.0.num_batches_tracked"] == 100
+
+
+def test_it_sees_the_agent_and_the_floor_but_not_the_sky(finished, scenes):
+    dataset, foreground = Dataset(scenes, "planted", "train"), Foreground().eval()
+    segmented = foreground.fit(dataset, finished / "segmenter.pt", None)
+    index = np.arange(104)[None]
+    frames = dataset.read("frames", index)
+    known = cloning.policy_frames(segmented, index, masklam.Args(policy_mask=True))
+    seen = foreground(known, [0, 0, 16, 16])[0].movedim(1, -1)
+    is_agent, is_floor = known[0, ..., 3].bool(), (frames[0] == torch.tensor(FLOOR)).all(-1)
+    true = np.unpackbits(dataset.read("masks", index).numpy(), axis=-1).reshape(-1, 16, 16).astype(bool)
+    assert iou(is_agent.numpy(), true).mean() > 0.9
+    torch.testing.assert_close(seen[..., :3], frames[0] * is_agent[..., None] / 255)
+    assert seen[is_floor][:, 3].min() > 0.4 and not seen[~is_floor & ~torch.from_numpy(true)][:, 3].any()
+    # In rollouts it finds the same itself.
+    assert (foreground(frames, [2, 4, 8, 8])[0].movedim(1, -1) != seen[:, 2:10, 4:12]).float().mean() < 1e-3
+
+
+def test_training_takes_the_segmenters_masks_not_the_datasets(scenes, tmp_path):
+    blind = Student(16)
+    torch.nn.init.constant_(blind.head.bias, -1e6)
+    save_student(blind, tmp_path / "segmenter.pt")
+    dataset, index = Dataset(scenes, "planted", "train"), np.arange(5)[None]
+    assert not Foreground().fit(dataset, tmp_path / "segmenter.pt", None).read("masks", index).any()
+    assert dataset.read("masks", index).any()
+
+
+def test_label_budgets_share_the_segmenters_masks(scenes, tmp_path):
+    with mock.patch("lamtools.segmentation.foreground.with_masks_of", wraps=with_masks_of) as segment:
+        run_dir = clone(tmp_path, scenes, "--num-labels 50 100 --policy-updates 2")
+    assert {"policy-50", "policy-100"} <= read_json(run_dir / "result.json").keys()
+    assert segment.call_count == 1
+
+
+@pytest.mark.parametrize("is_relit", [False, True])
+def test_distilled_masks_bring_their_student(is_relit, tmp_path):
+    data_dir = planted.write(tmp_path / "data", train=4, test=1, size=16, shards=1)
+    for path in list(data_dir.glob("planted/*/00000.h5")):
+        with h5py.File(path) as file:
+            write_arrays(path.with_suffix(".sam.h5"), {"video/mask": file["video/mask"][:]})
+    write_json(data_dir / "planted/sam.json", {"distilled": True, "relit": is_relit})
+    save_student(student := Student(16), data_dir / "planted/sam.video.pt")
+    run_dir = clone(tmp_path, data_dir, "--mask-source sam --policy-updates 2")
+    weights = torch.load(run_dir / "policy-100.pt")["model"]
+    is_the_students = all(weights[f"foreground.segmenter.{name}"].equal(v) for name, v in student.state_dict().items())
+    assert is_the_students != is_relit and (run_dir / "segmenter.pt").exists() == is_relit
+
+
+def test_a_rollout_segments_each_frame_once():
+    torch.manual_seed(0)
+    foreground, counts = Foreground().eval(), []
+    foreground.segmenter = torch.nn.Conv2d(3, 1, 1, bias=False)
+    foreground.segmenter.weight.data = torch.tensor([1.0, 0, 0]).view(1, 3, 1, 1)
+    foreground.segmenter.register_forward_hook(lambda module, inputs, output: counts.append(len(output)))
+    video, window = torch.randint(256, (2, 12, 8, 8, 3), dtype=torch.uint8), torch.empty(2, 4, 8, 8, 3).byte()
+    for start in (0, 1, 2, 7, 8):  # the jump is a new episode
+        window[:] = video[:, start : start + 4]  # a caller may reuse its buffer
+        assert foreground.segment(window).equal(window[..., :1] > 127)
+    assert counts == [8, 2, 2, 8, 2]
+
+
+def test_frozen_codes_and_nearby_actions_stay_in_their_episode(data_dir):
+    dataset = Dataset(data_dir, "planted", "train")
+    numbers = np.arange(dataset.shard_start[-1], dtype=np.float32)[:, None]
+    numbers[:26] = numbers[dataset.episode_start[1:] - 1] = np.nan  # the first episode has no labels
+    assert cloning.nearby_actions(dataset, numbers)[29].tolist() == [29, 26, 26, 27, 28, 30, 31, 33, 37]
+    args = masklam.Args(history=3, batch_size=500)
+    batch = next(cloning.frozen_codes(lambda frames: frames.flatten(2), dataset, numbers, args, CPU)(start=0))
+    t, order = batch["action"].flatten().long().sort()
+    assert t.min() >= 26 and (t % 26 == 0).any()
+    index = np.maximum(t.numpy()[:, None] + np.arange(-2, 1), t.numpy()[:, None] // 26 * 26)
+    assert batch["codes"][order].equal(dataset.read("frames", index).flatten(2))
+
+
+def test_a_methods_run_acts_alike_on_a_video_and_frame_by_frame(scenes, tmp_path):
+    short = "--lam-updates 2 --decoder-updates 2 --policy-updates 20"
+    words = f"--env planted --data-dir {scenes} --variant x {tiny_runs.DECODE_FIRST} {MASKED} {short}"
+    tiny_runs.run("lapo", tmp_path, *words.split())
+    run_dir = tmp_path / "runs/lapo/planted/x/seed1"
+    frames = Dataset(scenes, "planted", "test").read("frames", np.arange(11)[None])[0].numpy()
+    controller = Controller(run_dir, "cpu")
+    actions = TrainedRun(run_dir, "cpu").actions(frames)
+    np.testing.assert_allclose([controller(frame) for frame in frames], actions, atol=1e-3)
+
+
+def test_commands_from_before_the_preset_had_a_policy_mask_need_no_masks(tmp_path, capsys):
+    folder = (planted.write(tmp_path, train=2, test=2) / "planted").rename(tmp_path / "cheetah-run")
+    for path in folder.glob("*/*.h5"):
+        with h5py.File(path, "r+") as file:
+            del file["video/mask"]
+    preset = replace(masklam.defaults("cheetah-run", False, True), data_dir=tmp_path)
+    cloning.check(replace(preset, crop=False, history=3, policy_batch_size=None), False, "--decode-first")
+    for needing in (preset, replace(preset, crop=False, laptop=False)):
+        with pytest.raises(UserError, match="has no gt masks"):
+            cloning.open_train_split(needing, ["frames"])
+    preset.crop = False
+    cloning.open_train_split(preset, ["frames"])
+    assert not preset.policy_mask and "--no-policy-mask" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("is_censored", [False, True])
+def test_the_censored_loss_finds_a_clipped_linear_policy(is_censored):
+    z = torch.linspace(-1, 1, 200)[:, None]
+    decoder = torch.nn.Linear(1, 1)
+    args = masklam.Args(censored_loss=is_censored, decoder_updates=300, decoder_lr=0.2, weight_decay=0, compile=False)
+    masklam.train_decoder(mock.Mock(load=lambda stage: None), args, decoder, z, (5 * z).clamp(-1, 1))
+    assert decoder.weight.item() == pytest.approx(5 if is_censored else 1.48, abs=0.3)
+
+
+def test_censoring_forgives_only_overshooting_the_actions_own_limit():
+    predicted, action = torch.tensor([[2, -2, -2, 2, 0.5], [1, -1, 1, 0.9, 1]])
+    assert cloning.censor(predicted, action).tolist() == [1, -1, -2, 2, 0.5]
+
+
+def test_the_benchmarks_table_has_a_mean_only_of_whole_suites():
+    record = {task: {"inferred": {"policy-2000": {"success_rate": 0.5}}} for task in policy.DMW}
+    record["noisy-cheetah"] = {"true": {"policy-9": {"return": 837.67 / 4}}}
+    rows = {cells[1].strip(): cells[2:] for line in policy.table(record).splitlines() if (cells := line.split("|"))}
+    values = {name: {cell.strip() for cell in cells} for name, cells in rows.items()}
+    assert "0.25" in values["noisy-cheetah"] and "dcs mean" not in values
+    assert f"{0.5 * (8 + 1 / 0.917 + 1 / 0.772) / 10:.2f}" in values["dmw mean"]
+
+
+@pytest.mark.slow
+def test_the_benchmark_runs(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(ROOT)
+    shortcuts.run_scripts_here(monkeypatch)
+    small = "--backgrounds synthetic --num-videos 1 --train-transitions 24 --test-transitions 12 --episode-length 12"
+    monkeypatch.setattr(nmse, "META_WORLD", small)
+    train = ten_episodes.train
+    short = " --policy-updates 2 --eval-episodes 1 --eval-steps 2"
+    method = " --lam-updates 1 --latent-dim 4 --decoder-updates 1 --num-labels 12 --batch-size 4"
+    monkeypatch.setattr(ten_episodes, "train", lambda *a: train(*a[:-1], a[-1] + short + method * ("masklam" in a[-1])))
+    folders = {name: tmp_path / name for name in ("data_dir", "runs_dir", "record")}
+    for actions in ("inferred", "true"):
+        policy.main(policy.Args(("push",), (actions,), **folders))
+    record = read_json(tmp_path / "record")["push"]
+    assert "data_core_minutes" in record and record["true"]["data"]["seed"] == 3
+    assert "policy-12" in record["inferred"] and "policy-24" in record["true"]
+    assert "true actions" in capsys.readouterr().out
