@@ -8,7 +8,7 @@ import pytest
 import torch
 
 from common.cli import UserError, atomic_path, keep_settings, write_arrays
-from common.data import Dataset, normalise, shuffled
+from common.data import Dataset, normalise, ordered, shuffled
 
 CPU = torch.device("cpu")
 
@@ -19,10 +19,11 @@ def test_windows_against_a_naive_loop(data_dir):
     batches = shuffled(dataset, ["frames", "masks", "action"], batch_size=16, seed=3, device=CPU, max_offset=10)
     seen, offsets = [], []
     for batch in itertools.islice(batches, len(dataset.transitions) // 16):
-        for window, action in zip(batch["frames"].numpy(), batch["action"].numpy()):
+        for window, action, given_k in zip(batch["frames"].numpy(), batch["action"].numpy(), batch["k"]):
             t = int(np.flatnonzero((dataset.rows["action"] == action).all(1))[0])
             episode = t // 26  # of 25 transitions each
             k = next(k for k in range(1, 11) if (frames[min(t + k, len(frames) - 1)] == window[-1]).all())
+            assert given_k == k
             assert t + k < 26 * (episode + 1), "a window stays in its episode"
             expected = [t - 2, t - 1, t, t + 1, t + k - 2, t + k - 1, t + k]
             np.testing.assert_array_equal(window, frames[[max(frame, 26 * episode) for frame in expected]])
@@ -30,6 +31,33 @@ def test_windows_against_a_naive_loop(data_dir):
             offsets.append(k)
     assert len(set(seen)) == len(seen), "an epoch has every transition once"
     assert set(offsets) == set(range(1, 11))
+
+
+def test_transitions_may_come_in_any_order_and_repeatedly(data_dir):
+    dataset = Dataset(data_dir, "planted", "train")
+    t = np.random.default_rng(0).choice(dataset.transitions, 400)
+    stored = {"frames": dataset.load("video/observation"), "masks": dataset.load("video/mask")}
+    for name, array in stored.items():
+        batch = dataset.batch(t, None, [name, "action"])
+        np.testing.assert_array_equal(batch[name][:, 2:], array[t[:, None] + [0, 1]])
+        np.testing.assert_array_equal(batch["action"], dataset.load("action")[t])
+        assert torch.equal(torch.cat([each[name] for each in ordered(dataset, [name], t, CPU)]), batch[name])
+        across_shards = t.reshape(-1, 8)
+        np.testing.assert_array_equal(dataset.read(name, across_shards), array[across_shards])
+
+
+def test_no_other_frame_stands_in_for_one_that_does_not_exist(data_dir):
+    dataset = Dataset(data_dir, "planted", "train")
+    frames = dataset.load("video/observation")
+    batch = dataset.batch(np.array([23, 3]), np.array([10, 10]), ["frames"])
+    assert batch["k"].tolist() == [2, 10]
+    np.testing.assert_array_equal(batch["frames"][0], frames[[21, 22, 23, 24, 23, 24, 25]])
+    assert dataset.batch(np.array([23, 3]), None, ["frames"])["k"].tolist() == [1, 1]
+    for outside in (np.array([-1]), np.array([len(frames)])):
+        with pytest.raises(IndexError):
+            dataset.read("frames", outside[None])
+        with pytest.raises(IndexError):
+            dataset.batch(outside, None, ["frames"])
 
 
 def test_batches_follow_from_seed_and_number(data_dir):
