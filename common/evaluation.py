@@ -44,7 +44,7 @@ def outputs(
     device: torch.device,
     progress: str = "",
 ) -> Tensor:
-    """`function` (B, ...) of the transitions t (N,), sorted: float32 (N, ...) on the CPU. progress: a bar's title."""
+    """`function` (B, ...) of the transitions t (N,): float32 (N, ...) on the CPU. progress: a bar's title."""
     torch.manual_seed(SEED)  # for a method that draws random numbers; training sets its own seed in every update
     results, done = torch.empty(0), 0
     with autocast(device), tqdm(None, progress, len(t), unit="frame", disable=None if progress else True) as bar:
@@ -348,7 +348,7 @@ def rollout(
 
 
 def normalised(result: dict[str, Any], test_set: Dataset, steps: int | None) -> dict[str, float | None]:
-    """Return or success rate relative to the paper's expert, if it had one, and to the one that made the data.
+    """The score on the scale of the paper's tables, if it has the task, and relative to the expert that made the data.
 
     None where their episodes had another length, since a return grows with the steps.
     """
@@ -360,7 +360,7 @@ def normalised(result: dict[str, Any], test_set: Dataset, steps: int | None) -> 
         expert = np.add.reduceat(of_step.astype(np.float64), test_set.episode_start[:-1]).mean()
     score = result["success_rate"] if task.suite == "dmw" else result["return"]
     return {
-        "normalised_paper": score / task.expert_score if task.expert_score and steps == task.max_steps else None,
+        "normalised_paper": task.paper_score(result) if steps == task.max_steps else None,
         "normalised_data": float(score / expert) if steps == test_set.meta["episode_length"] and expert else None,
     }
 

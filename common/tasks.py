@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import difflib
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Literal
 
 from common.cli import UserError
 
@@ -29,6 +30,12 @@ class Task:
     """of the paper's expert, mean over the dimensions"""
     floor_alpha: float | None = None
     """opacity of the floor in the distractor render, so that the background shows through (Control Suite only)"""
+
+    def paper_score(self, rollouts: Mapping[str, Any]) -> float | None:
+        """A policy's score as the paper's tables have it: the return over the expert's, or the success rate itself."""
+        if self.expert_score is None:
+            return None
+        return rollouts["success_rate"] if self.suite == "dmw" else rollouts["return"] / self.expert_score
 
 
 def _dcs(name: str, action_dim: int, state_dim: int, score: float, variance: float, floor_alpha: float = 1.0) -> Task:

@@ -1,6 +1,7 @@
 """Metrics give the answers that are known."""
 
 import json
+from types import SimpleNamespace
 
 import av
 import numpy as np
@@ -148,6 +149,14 @@ def test_a_probe_with_too_few_samples_says_so():
     few, enough = (evaluation.nmse(z[:count], z[:count, :2], z, z[:, :2], 1.0) for count in (20, 176))
     assert "the probe has 20 samples, and 16 dimensions need 176" in format_metrics(few)
     assert "warning" not in enough
+
+
+@pytest.mark.parametrize(("env", "score"), [("door-open", 0.5), ("peg-insert-side", 0.5), ("walker-run", 0.1)])
+def test_the_papers_score_is_the_success_rate_itself_or_the_return_over_the_experts(env, score):
+    test_set = SimpleNamespace(env=env, shards=[], meta={"episode_length": 500})
+    rollouts = {"success_rate": 0.5, "return": 73.837}
+    assert evaluation.normalised(rollouts, test_set, None)["normalised_paper"] == pytest.approx(score)
+    assert evaluation.normalised(rollouts, test_set, 60)["normalised_paper"] is None
 
 
 def test_confidence_intervals():
