@@ -15,17 +15,16 @@ it; `legacy` converts datasets and runs of earlier versions. See docs/videos.md.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Collection
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-import tyro
-
 from common.action_columns import Column
-from common.arguments import convert_paths
-from common.cli import UserError, keep_settings, refuse_pointer, start_script
+from common.arguments import parse_flags, validate_args
+from common.cli import UserError, keep_settings, refuse_pointer
 from common.tasks import TASKS
 from lamtools.importers.dataset import adding, content, identity, resume, write_dataset
 from lamtools.importers.files import left_out
@@ -111,7 +110,7 @@ def summarise(args: Settings | Authors, folder: Path) -> None:
 
 
 def main(args: Source) -> None:
-    convert_paths(args)
+    validate_args(args)
     if isinstance(args, legacy.Legacy):
         legacy.convert(args)
         return
@@ -141,5 +140,4 @@ def main(args: Source) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Source, description=__doc__))
+    main(parse_flags(Source, sys.argv[1:], __doc__))

@@ -20,11 +20,11 @@ from typing import Any, Literal
 
 import torch
 import torch.nn.functional as F
-import tyro
 from torch import Tensor, nn
 
 from common import evaluation, pictures
-from common.cli import UserError, env_and_quick
+from common.cli import UserError
+from common.command import parse_command
 from common.data import Batch, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
 from common.masks import unpack_masks
@@ -390,4 +390,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    main(tyro.cli(Args, default=defaults(*env_and_quick(sys.argv[1:], Args.env)), description=__doc__))
+    main(parse_command(defaults, sys.argv[1:], __doc__)[0])

@@ -28,18 +28,8 @@ import gymnasium
 import numpy as np
 import tyro
 
-from common.arguments import PRESETS, convert_paths, given_fields
-from common.cli import (
-    UserError,
-    describe_changes,
-    has_switch,
-    in_processes,
-    in_worker,
-    keep_settings,
-    read_json,
-    require_preset,
-    write_arrays,
-)
+from common.arguments import PRESETS, given_fields, validate_args, warn_of_unapplied_preset
+from common.cli import UserError, describe_changes, in_processes, in_worker, keep_settings, read_json, write_arrays
 from common.installation import python_command
 from common.sim.distractors import DistractorConfig, check_clips, davis_clips
 from common.sim.envs import make_env
@@ -215,7 +205,7 @@ def keep_begun(args: Args) -> Args:
     if kept:
         print(f"{meta.parent} keeps its {' '.join(as_flags(kept))}; for the preset's, take another --data-dir")
     args = replace(args, **kept)
-    convert_paths(args)
+    validate_args(args)
     return args
 
 
@@ -412,7 +402,7 @@ def main(args: Args) -> None:
     from common.data import Dataset
     from common.pictures import contact_sheet
 
-    convert_paths(args)
+    validate_args(args)
     args, folder = keep_begun(args), args.data_dir / args.env
     if args.noise_correlation and not args.action_noise:
         print("warning: --noise-correlation has no effect without --action-noise")
@@ -424,7 +414,7 @@ def main(args: Args) -> None:
     if (folder / "meta.json").exists():
         require_same_flags(args)
     else:
-        require_preset(args, defaults(args.env, args.quick, args.laptop))
+        warn_of_unapplied_preset(args, defaults(args.env, args.quick, args.laptop))
     if args.check:
         return
     if args.starter:
@@ -484,7 +474,6 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    from common.missing_data import env_and_presets  # only here: it imports torch, which no worker needs
+    from common.command import parse_command  # only here: it imports torch, which no worker needs
 
-    preset = defaults(*env_and_presets(sys.argv[1:], Args.env), starter=has_switch(sys.argv[1:], "starter"))
-    main(tyro.cli(Args, default=preset, description=__doc__))
+    main(parse_command(defaults, sys.argv[1:], __doc__)[0])

@@ -12,15 +12,15 @@ are in figures/quick/index.md.
 from __future__ import annotations
 
 import re
+import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import pandas as pd
-import tyro
 
 from common import pictures
-from common.arguments import PRESETS, convert_paths
-from common.cli import UserError, start_script
+from common.arguments import PRESETS, parse_flags, validate_args
+from common.cli import UserError
 from common.installation import require_extra
 from lamtools.experiments import claims, overnight
 from lamtools.experiments.model_figures import strips, umap_plots
@@ -91,7 +91,7 @@ def make_page(page: Page, runs: pd.DataFrame, args: Args) -> None:
 
 
 def main(args: Args) -> None:
-    convert_paths(args)
+    validate_args(args)
     require_extra("figures", "tabulate")
     if args.compare:
         print(compare([find_run(run) for run in args.compare]))
@@ -119,5 +119,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

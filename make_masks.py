@@ -38,8 +38,8 @@ import tyro
 
 from common import pictures
 from common.advice import mask_kind
-from common.arguments import convert_paths
-from common.cli import UserError, keep_settings, read_json, start_script, write_json
+from common.arguments import parse_flags, validate_args
+from common.cli import UserError, keep_settings, read_json, write_json
 from common.data import Dataset
 from common.run import get_device
 from lamtools.importers.masks.mask_import import import_masks
@@ -148,7 +148,7 @@ def parse_args(argv: list[str]) -> Args:
     """As tyro, but the default resolution depends on the job, and boxes and clicks add up for the last --frame."""
     (first, *further), rest = split_flags(argv)
     default = Args(resolution=512) if {"--distill", "--show-boxes", "--show_boxes"} & set(rest) else Args()
-    args = tyro.cli(Args, args=rest, default=default, description=__doc__)
+    args = parse_flags(default, rest, __doc__)
     return replace(args, **vars(first), further_frames=tuple(further))
 
 
@@ -411,7 +411,7 @@ def make_set(args: Args, renders: list[str]) -> None:
 
 
 def main(args: Args) -> None:
-    convert_paths(args)
+    validate_args(args)
     check_args(args)
     meta = args.folder / "meta.json"
     renders = read_json(meta)["renders"] if meta.exists() else ["distractor"]  # Dataset tells what to do
@@ -425,5 +425,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
     main(parse_args(sys.argv[1:]))

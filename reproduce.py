@@ -31,11 +31,11 @@ from typing import Literal
 import tyro
 
 from common.advice import dataset_gigabytes, duration
-from common.arguments import PRESETS, convert_paths, with_switches
-from common.cli import UserError, read_json, start_script
+from common.arguments import PRESETS, parse_known_flags, validate_args, with_switches
+from common.cli import UserError, read_json
 from common.data import Dataset
 from common.installation import python_command, require_extra
-from common.missing_data import FALLBACK, data_dir_of, is_chosen, is_users, preset_of
+from common.missing_data import is_custom_dataset, preset_of, resolve_data_dir
 from common.system import cpu_count
 from common.tasks import TASKS
 from lamtools.experiments import default_claims, defaults, overnight, protocol, protocol_results, recorded, suites
@@ -134,6 +134,10 @@ def experiments(methods: list[str], quick: bool) -> dict[str, tuple[list[str], l
         "mask-dilation": (DMW, sweep(losses[:1], "--mask-dilation", -3, -2, -1, 1, 2, 3)),
         "ablations": (DCS + DMW, [f"{run} --stages lam" for run in ABLATIONS.values()]),
     }
+
+
+def is_chosen(data_dir: Path) -> bool:
+    return data_dir != Args.data_dir or "data_dir" in by_field(sys.argv)
 
 
 def python(script: str, env: str, args: Args, *words: str) -> str:
@@ -248,7 +252,7 @@ def for_task(args: Args, env: str) -> Args:
     """The arguments with the folder in which a task has the plan's kind of dataset, as in the scripts."""
     if is_chosen(args.data_dir):
         return args
-    return replace(args, data_dir=data_dir_of(wanted_data(args), args.data_dir / env, args.runs_dir))
+    return replace(args, data_dir=resolve_data_dir(wanted_data(args), args.data_dir / env, args.runs_dir))
 
 
 def render_flags(settings: Path, commands: list[str]) -> list[str]:
@@ -355,10 +359,10 @@ def warn_of_other_data(args: Args, env: str, steps: list[str], further: list[str
     wanted, preset = wanted_data(args), preset_of(args.data_dir / env)
     if preset and (own := for_task(args, env).data_dir) != args.data_dir:
         print(f"{args.data_dir / env} is a --{preset} dataset, so {env} takes --data-dir {own}", file=sys.stderr)
-    elif preset not in (None, wanted) or (args.experiment in ON_PRESETS and is_users(args.data_dir / env)):
+    elif preset not in (None, wanted) or (args.experiment in ON_PRESETS and is_custom_dataset(args.data_dir / env)):
         folders = ["--data-dir", str(args.data_dir / wanted), "--runs-dir", str(args.runs_dir / wanted)]
         remedy = f"for the {wanted} dataset: {python_command('reproduce.py', *sys.argv[1:], *folders)}"
-        if wanted == "paper" and (args.data_dir / env / FALLBACK).exists():
+        if wanted == "paper" and preset == "laptop" and not is_chosen(args.data_dir):
             raise UserError(f"{args.data_dir / env} is a --laptop dataset, and runs on it take that preset; {remedy}")
         kind = f"a --{preset} dataset" if preset else "which no preset made"
         print(f"warning: the runs will use {args.data_dir / env}, {kind}; {remedy}", file=sys.stderr)
@@ -461,13 +465,13 @@ def laptop_defaults(args: Args) -> Args:
 
 def parse(words: list[str]) -> tuple[Args, list[str]]:
     """The arguments of a command line, and the further words, which go to the scripts."""
-    args, further = tyro.cli(Args, args=words, description=__doc__, return_unknown_args=True)
+    args, further = parse_known_flags(Args, words, __doc__)
     check_single_values(words, SINGLE_VALUED, args.experiment)
     return args, further
 
 
 def main(args: Args, further: list[str]) -> None:
-    convert_paths(args)
+    validate_args(args)
     if args.experiment in OUR_EXPERIMENTS and not args.laptop:
         raise UserError(f"{args.experiment} is defined for the laptop recipe; add --laptop")
     chooses_jobs = not args.jobs
@@ -520,5 +524,4 @@ def main(args: Args, further: list[str]) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
     main(*parse(sys.argv[1:]))

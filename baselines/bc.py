@@ -12,13 +12,12 @@ from dataclasses import dataclass
 from functools import partial
 
 import torch
-import tyro
 
 from baselines import arguments, skeleton
 from baselines.supervised import Policy, fit, labelled_batches, open_labelled
 from common import evaluation, pictures
+from common.command import parse_command
 from common.device import get_device
-from common.missing_data import env_and_presets
 from common.run import Run, read_metrics
 from laptop_recipe import cloning, flags, presets
 
@@ -60,5 +59,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    default = defaults(*env_and_presets(sys.argv[1:], Args.env, arguments.GPU_GIB))
-    main(tyro.cli(Args, default=default, description=__doc__))
+    main(parse_command(defaults, sys.argv[1:], __doc__, arguments.GPU_GIB)[0])

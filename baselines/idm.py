@@ -17,17 +17,16 @@ from functools import partial
 
 import numpy as np
 import torch
-import tyro
 
 from baselines import arguments, skeleton
 from baselines.supervised import Policy, fit, labelled_batches, open_labelled
 from common import evaluation, pictures
 from common.arguments import given_fields
 from common.cli import UserError
+from common.command import parse_command
 from common.data import Batch, Dataset, normalise, shuffled
 from common.device import get_device
 from common.masks import resize, unpack_masks
-from common.missing_data import env_and_presets
 from common.run import Run, read_metrics
 from common.tasks import TASKS, is_meta_world
 from laptop_recipe import cloning, flags, levelling, presets
@@ -173,5 +172,4 @@ def main(args: Args, default: Args | None = None) -> None:
 
 
 if __name__ == "__main__":
-    default = defaults(*env_and_presets(sys.argv[1:], Args.env, arguments.GPU_GIB), sys.argv[1:])
-    main(tyro.cli(Args, default=default, description=__doc__), default)
+    main(*parse_command(defaults, sys.argv[1:], __doc__, arguments.GPU_GIB))

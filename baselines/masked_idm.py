@@ -7,6 +7,7 @@ A convolutional network sees the masked frame at t, and how the frames around it
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -15,11 +16,11 @@ from types import SimpleNamespace
 import numpy as np
 import torch
 import torch.nn.functional as F
-import tyro
 from torch import Tensor, nn
 
 from baselines.skeleton import ActionDecoder, StridedEncoder, orthogonal_init, random_shift
-from common.cli import start_script, write_json
+from common.arguments import parse_flags
+from common.cli import write_json
 from common.data import Dataset, open_split
 from lamtools.robot import labels, pose
 
@@ -116,5 +117,4 @@ def main(args: Args, new_network: Callable[[Dataset], nn.Module] = strided_idm) 
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

@@ -6,6 +6,7 @@ python -m benchmarks.animation RUN --others RUN --titles LAPO MaskLAM
 from __future__ import annotations
 
 import contextlib
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -14,7 +15,8 @@ import numpy as np
 import tyro
 from PIL import Image, ImageDraw, ImageFont
 
-from common.cli import UserError, atomic_path, read_json, start_script
+from common.arguments import parse_flags
+from common.cli import UserError, atomic_path, read_json
 from common.evaluation import episode_seed
 from common.sim.envs import make_test_env
 from common.video import write_video
@@ -131,5 +133,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

@@ -6,15 +6,16 @@ python -m benchmarks.cheetahs
 from __future__ import annotations
 
 import contextlib
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
 import torch
-import tyro
 
 from benchmarks import animation
-from common.cli import UserError, start_script
+from common.arguments import parse_flags
+from common.cli import UserError
 from common.evaluation import episode_seed
 from common.pictures import flow_colors
 from common.sim.envs import make_test_env
@@ -82,5 +83,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

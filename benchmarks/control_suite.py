@@ -11,18 +11,19 @@ from __future__ import annotations
 
 import itertools
 import math
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pandas as pd
-import tyro
 
 from benchmarks import collect, scaling, ten_episodes
 from benchmarks.records import UNIFORM_POLICY, untuned
 from common import pictures
-from common.cli import UserError, read_json, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import UserError, read_json, write_json
 from common.system import cpu_count
 from common.tasks import TASKS
 from lamtools.experiments.recorded import keep_both
@@ -185,5 +186,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

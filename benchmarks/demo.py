@@ -6,15 +6,16 @@ python -m benchmarks.demo
 from __future__ import annotations
 
 import contextlib
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
 import torch
-import tyro
 
 import keypoint_policy
-from common.cli import UserError, start_script
+from common.arguments import parse_flags
+from common.cli import UserError
 from common.evaluation import episode_seed
 from common.installation import ROOT
 from common.sim.distractors import DistractorConfig
@@ -72,5 +73,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

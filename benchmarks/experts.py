@@ -6,15 +6,16 @@ python -m benchmarks.experts --out benchmarks/results/experts_cpu.json
 from __future__ import annotations
 
 import contextlib
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import numpy as np
-import tyro
 
 from benchmarks.records import origin
-from common.cli import UserError, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import UserError, write_json
 from common.sim.envs import make_env
 from common.sim.experts import ExpertName, load_expert
 from common.tasks import TASKS, Task, get_task
@@ -78,5 +79,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import shlex
+import sys
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -31,7 +32,8 @@ from benchmarks import fetch_sim, laptop_idm
 from benchmarks.changes import CAMERAS, KINDS, Change, enlarged
 from benchmarks.fetch_sim import COLUMNS, EXPERTS, Actor, Episode, RandomPlay, Simulator
 from benchmarks.records import origin
-from common.cli import UserError, atomic_path, keep_settings, read_json, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import UserError, atomic_path, keep_settings, read_json, write_json
 from common.data import Dataset
 from common.intervals import rate_interval
 from common.video import write_h264
@@ -238,5 +240,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

@@ -5,13 +5,14 @@ python -m benchmarks.figures
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
 import pandas as pd
-import tyro
 
-from common.cli import read_json, start_script
+from common.arguments import parse_flags
+from common.cli import read_json
 from common.pictures import plt, save
 
 RECORDS = Path(__file__).with_name("results")
@@ -116,5 +117,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

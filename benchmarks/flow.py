@@ -9,6 +9,7 @@ identically in both, and an exact estimator would give the same flow inside the 
 from __future__ import annotations
 
 import contextlib
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -16,12 +17,12 @@ from typing import Any
 import numpy as np
 import torch
 import torch.nn.functional as F
-import tyro
 from torch import nn
 from torchvision.models import optical_flow
 
 from benchmarks.records import origin
-from common.cli import UserError, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import UserError, write_json
 from common.data import normalise
 from common.masks import iou
 from common.sim.distractors import DistractorConfig
@@ -114,5 +115,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import shutil
+import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,7 +18,8 @@ import numpy as np
 import tyro
 
 from common import media
-from common.cli import UserError, atomic_path, read_json, start_script
+from common.arguments import parse_flags
+from common.cli import UserError, atomic_path, read_json
 from common.sim.distractors import BackgroundPlayer, Clip, davis_clips, read_clip
 
 SCREEN = 5 / 16  # share of the width, at the left edge, which the right arm hardly enters
@@ -71,5 +73,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

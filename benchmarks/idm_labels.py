@@ -6,13 +6,13 @@ python -m benchmarks.idm_labels --env push --run runs/idm/push/quick/seed1 --nam
 from __future__ import annotations
 
 import hashlib
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-import tyro
-
 from baselines import idm
-from common.cli import read_json, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import read_json, write_json
 from common.data import Dataset
 from common.device import get_device
 from lamtools.robot import labels
@@ -51,5 +51,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

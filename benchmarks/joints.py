@@ -5,6 +5,7 @@ python -m benchmarks.joints RUN --columns 'kRight*' --credit 'Data: ...'
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import partial
@@ -19,7 +20,8 @@ from matplotlib.backends.backend_agg import FigureCanvasAgg
 
 from benchmarks.animation import save
 from common import action_columns
-from common.cli import UserError, start_script
+from common.arguments import parse_flags
+from common.cli import UserError
 from common.data import open_split
 from common.masks import unpack_masks
 from lamtools.robot.column_probe import ColumnProbe
@@ -87,5 +89,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

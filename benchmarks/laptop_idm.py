@@ -7,6 +7,8 @@ It sees as many frames as MaskLAM's IDM, but further apart, since the decoder of
 
 from __future__ import annotations
 
+import sys
+
 import numpy as np
 import tyro
 from torch import Tensor, nn
@@ -15,7 +17,7 @@ import masklam
 from baselines import masked_idm
 from baselines.masked_idm import Args
 from benchmarks.records import with_former_preset
-from common.cli import start_script
+from common.arguments import parse_flags
 from common.data import Dataset
 
 OFFSETS = (-4, -2, 0, 2, 4, 8)  # two stacks of three frames, of which the first ends at t
@@ -43,10 +45,9 @@ class LaptopIDM(nn.Module):
         return self.decoder(self.model.infer(x.unflatten(1, (len(OFFSETS), -1))))
 
 
-def main(words: list[str] | None = None) -> None:
-    masked_idm.main(tyro.cli(Args, args=words, default=DEFAULTS, description=__doc__), LaptopIDM)
+def main(words: list[str]) -> None:
+    masked_idm.main(parse_flags(DEFAULTS, words, __doc__), LaptopIDM)
 
 
 if __name__ == "__main__":
-    start_script()
-    main()
+    main(sys.argv[1:])

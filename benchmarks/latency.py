@@ -8,6 +8,7 @@ It counts this thread's processor time, so other programs matter only through th
 from __future__ import annotations
 
 import contextlib
+import sys
 import tempfile
 import time
 from dataclasses import dataclass
@@ -16,13 +17,13 @@ from pathlib import Path
 import cv2
 import numpy as np
 import torch
-import tyro
 
 from benchmarks import demo
 from benchmarks.changes import CAMERAS, Change
 from benchmarks.records import origin
 from benchmarks.robustness import shipped_run
-from common.cli import start_script, write_json
+from common.arguments import parse_flags
+from common.cli import write_json
 from common.sim.distractors import DistractorConfig
 from common.sim.envs import make_env
 from trained.control import Controller
@@ -85,5 +86,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

@@ -24,9 +24,9 @@ from typing import Any
 import av
 import h5py
 import numpy as np
-import tyro
 
-from common.cli import UserError, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import UserError, write_json
 
 ROOT = Path(__file__).parents[1]
 FPS = 30
@@ -131,5 +131,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

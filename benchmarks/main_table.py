@@ -6,17 +6,18 @@ python -m benchmarks.main_table --figure docs/main-table.png
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
 import pandas as pd
-import tyro
 from matplotlib.axes import Axes
 
 from common import pictures
-from common.cli import UserError, start_script
+from common.arguments import parse_flags
+from common.cli import UserError
 from common.intervals import mean_interval
 from lamtools.experiments import claims, default_claims, defaults, recorded, suites
 from lamtools.experiments.averages import paper_numbers
@@ -172,5 +173,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

@@ -18,10 +18,9 @@ import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
-import tyro
-
 from benchmarks.records import origin
-from common.cli import UserError, read_json, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import UserError, read_json, write_json
 from common.data import Dataset
 from common.installation import ROOT
 
@@ -89,5 +88,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

@@ -28,7 +28,8 @@ import numpy as np
 import torch
 import tyro
 
-from common.cli import UserError, read_json, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import UserError, read_json, write_json
 from common.data import Dataset
 from common.device import machine
 from common.masks import count_pixels, iou
@@ -242,5 +243,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

@@ -13,16 +13,16 @@ LAOF and LAPO-Slots have --train-transitions 10000 --test-transitions 3000, sinc
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass
 from itertools import cycle
 from pathlib import Path
 from typing import Any
 
-import tyro
-
 from benchmarks import collect
 from common import pictures
-from common.cli import UserError, read_json, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import UserError, read_json, write_json
 from lamtools.experiments.paper import PAPER
 
 ENV = "cheetah-run"
@@ -91,5 +91,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

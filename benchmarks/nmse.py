@@ -8,6 +8,7 @@ The datasets have the paper's distractors and noiseless experts. Rerun the same 
 
 from __future__ import annotations
 
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
@@ -17,11 +18,11 @@ from typing import Any, Literal
 import numpy as np
 import pandas as pd
 import torch
-import tyro
 
 from benchmarks import collect, ten_episodes
 from common import evaluation
-from common.cli import UserError, read_json, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import UserError, read_json, write_json
 from common.data import open_split
 from common.system import cpu_count
 from lamtools.experiments import overnight
@@ -132,5 +133,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

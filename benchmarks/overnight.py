@@ -5,13 +5,13 @@ python -m benchmarks.overnight
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
 import pandas as pd
-import tyro
 
-from common.cli import start_script
+from common.arguments import parse_flags
 from common.tasks import TASKS, is_meta_world
 from lamtools.experiments import claims, overnight, recorded
 from lamtools.experiments.averages import over_seeds, paper_numbers
@@ -74,5 +74,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

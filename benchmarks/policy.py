@@ -8,15 +8,16 @@ It uses one core; start it again with other --tasks for each further one. Rerun 
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
 
 import pandas as pd
-import tyro
 
 from benchmarks import collect, nmse, ten_episodes
-from common.cli import UserError, read_json, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import UserError, read_json, write_json
 from common.data import Dataset
 from common.system import core_minutes
 from common.tasks import TASKS
@@ -102,5 +103,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

@@ -5,6 +5,7 @@ python -m benchmarks.protocol benchmark
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
@@ -12,7 +13,8 @@ from typing import Literal
 import tyro
 
 from benchmarks.collect import without_folders
-from common.cli import read_json, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import read_json, write_json
 from lamtools.experiments import protocol, protocol_results, recorded
 
 
@@ -45,5 +47,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

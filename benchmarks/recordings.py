@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import shlex
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -24,7 +25,8 @@ import label_actions
 import make_masks
 from benchmarks.records import origin
 from benchmarks.ten_episodes import EVAL_SEED, SEGMENTER
-from common.cli import atomic_path, keep_settings, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import atomic_path, keep_settings, write_json
 from common.data import Dataset
 from common.evaluation import episode_seed
 from common.sim.envs import make_test_env
@@ -124,5 +126,4 @@ def main(args: Args) -> float:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import shlex
 import shutil
+import sys
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -32,7 +33,8 @@ from benchmarks import demo
 from benchmarks.changes import CAMERAS, KINDS, Change, enlarged
 from benchmarks.records import origin
 from benchmarks.ten_episodes import EVAL_SEED, SEGMENTER
-from common.cli import UserError, atomic_path, keep_settings, read_json, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import UserError, atomic_path, keep_settings, read_json, write_json
 from common.data import Dataset
 from common.evaluation import episode_seed
 from common.intervals import rate_interval
@@ -190,5 +192,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

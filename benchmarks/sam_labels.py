@@ -9,15 +9,16 @@ python make_dataset.py --env cheetah-run --renders distractor --expert student -
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
 import torch
-import tyro
 
 from benchmarks.records import origin
-from common.cli import read_json, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import read_json, write_json
 from common.data import Dataset
 from common.masks import iou, unpack_masks
 from lamtools.segmentation.carry import Carrier
@@ -63,5 +64,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

@@ -11,17 +11,18 @@ It uses one core; start it again with other --tasks for each further one. Rerun 
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import pandas as pd
-import tyro
 
 from benchmarks import collect, nmse, ten_episodes
 from benchmarks.few_labels import run_logged
 from common import pictures
-from common.cli import UserError, read_json, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import UserError, read_json, write_json
 from common.tasks import TASKS
 from lamtools.experiments.paper import DCS, PAPER
 
@@ -126,5 +127,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

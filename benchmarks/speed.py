@@ -27,10 +27,10 @@ from typing import Any
 
 import numpy as np
 import torch
-import tyro
 
 from benchmarks.records import origin
-from common.cli import start_script, write_arrays, write_json
+from common.arguments import parse_known_flags
+from common.cli import write_arrays, write_json
 from common.data import THREADS, Batch, Dataset, ahead
 from common.installation import ROOT
 from common.memory_maps import WARM_BATCHES
@@ -177,5 +177,4 @@ def main(args: Args, flags: list[str]) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(*tyro.cli(Args, description=__doc__, return_unknown_args=True))
+    main(*parse_known_flags(Args, sys.argv[1:], __doc__))

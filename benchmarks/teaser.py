@@ -3,13 +3,15 @@
 python -m benchmarks.teaser docs/shares.png runs/lapo/window-open/quick/seed1 runs/masklam/window-open/quick/seed1
 """
 
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
 import torch
 import tyro
 
-from common.cli import UserError, read_json, start_script
+from common.arguments import parse_flags
+from common.cli import UserError, read_json
 from common.data import normalise, open_split
 from common.masks import unpack_masks
 from common.pictures import plt, save
@@ -51,5 +53,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

@@ -10,6 +10,7 @@ Rerun the same command to resume. Every run has one thread, and a log in <runs-d
 from __future__ import annotations
 
 import itertools
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
@@ -17,12 +18,12 @@ from pathlib import Path
 from typing import Any
 
 import pandas as pd
-import tyro
 
 from benchmarks.few_labels import cell, count_labels, run_logged
 from benchmarks.records import with_former_preset
 from common import pictures
-from common.cli import UserError, read_json, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import UserError, read_json, write_json
 from common.data import Dataset
 from common.installation import ROOT
 from common.system import cpu_count
@@ -276,5 +277,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

@@ -26,7 +26,8 @@ from torch import Tensor, nn
 
 import lapo_slots
 from benchmarks.records import origin
-from common.cli import UserError, read_json, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import UserError, read_json, write_json
 
 PATCHES, FEATURE_DIM = 9, 10  # of the fixed example
 TOLERANCE = 1e-4  # for float32 rounding on any processor
@@ -199,5 +200,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

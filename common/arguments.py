@@ -1,17 +1,72 @@
-"""Arguments as sweeps and notebooks write them: switches with values, and paths as strings or with a ~."""
+"""From the words of a command line to checked arguments. Only a script reads `sys.argv`, and passes it here."""
 
 from __future__ import annotations
 
 import argparse
+import builtins
 import dataclasses
 import os
-from collections.abc import Collection, Iterable
+import re
+import sys
+from collections.abc import Collection, Iterable, Sequence
+from functools import partial
 from pathlib import Path
-from types import ModuleType
-from typing import Any
+from types import TracebackType
+from typing import Annotated, Any, get_args, get_origin
+
+import tyro
+
+from common.cli import write_refusal
+from common.system import end_on_interrupt
 
 PRESETS = ("quick", "laptop")
 TRUTH = {"true": True, "1": True, "false": False, "0": False}
+GPU_IS_FULL = r"(CUDA|HIP)( error:)? out of memory|CU(BLAS|DNN)_STATUS_\w*ALLOC"  # in torch's messages
+
+
+def parse_flags(flags: Any, words: Sequence[str], description: str | None) -> Any:
+    """The checked arguments of a script's command line. It also sets the process up as a command.
+
+    flags: a dataclass, an instance of one that holds the defaults, or a union of dataclasses for subcommands.
+    """
+    return parse_known_flags(flags, words, description, allow_unknown=False)[0]
+
+
+def parse_known_flags(
+    flags: Any, words: Sequence[str], description: str | None, allow_unknown: bool = True
+) -> tuple[Any, list[str]]:
+    """As `parse_flags`, but it also returns the words that belong to none of the flags."""
+    is_instance = dataclasses.is_dataclass(flags) and not isinstance(flags, type)
+    kind, default = (type(flags), flags) if is_instance else (flags, tyro.MISSING_NONPROP)
+    words = with_switches(map(with_home, words), switches_of(kind))
+    parsed = tyro.cli(kind, default=default, args=words, description=description, return_unknown_args=allow_unknown)
+    args, unknown = parsed if allow_unknown else (parsed, [])
+    configure_process(args)
+    validate_args(args)
+    return args, unknown
+
+
+def validate_args(args: Any) -> None:
+    """Turns the strings in a dataclass's path fields into paths. A `main` calls it first, for calls from Python."""
+    for field in dataclasses.fields(args):
+        value = getattr(args, field.name)
+        if value and "Path" in str(field.type):
+            if isinstance(value, str | Path):
+                object.__setattr__(args, field.name, Path(expand_home(value)))  # the dataclass may be frozen
+            elif isinstance(value, list | tuple):
+                object.__setattr__(args, field.name, type(value)(Path(expand_home(each)) for each in value))
+
+
+def warn_of_unapplied_preset(args: Any, default: Any) -> None:
+    """Warns of `Args(laptop=True)`, which names a preset but has few of its values. default: the preset's values."""
+    plain = {field.name: field.default for field in dataclasses.fields(args)}
+    changed = [name for name in plain.keys() - {"env", *PRESETS} if getattr(default, name) != plain[name]]
+    missing = [name for name in changed if getattr(args, name) == plain[name]]
+    for preset in PRESETS:
+        if getattr(args, preset, False) and 2 * len(missing) > len(changed):
+            flags = "quick=True" if preset == "quick" else "quick=False, laptop=True"
+            remedy = f"dataclasses.replace(defaults({args.env!r}, {flags}), ...)"
+            print(f"warning: Args({preset}=True) does not apply the preset; for that, use {remedy}", flush=True)
 
 
 def field_name(word: str) -> str:
@@ -23,46 +78,30 @@ def given_fields(words: Iterable[str]) -> set[str]:
     return {field_name(word) for word in words if word.startswith("--")}
 
 
-def value_of(words: list[str], name: str, default: Any) -> Any:
-    """What a command line gives a field, before the script has parsed it."""
+def value_of(words: Sequence[str], name: str, default: Any) -> Any:
+    """The value that a command line gives to a field, for choosing the defaults of the others."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument(*{f"--{name}", f"--{name.replace('_', '-')}"}, default=default)
     return getattr(parser.parse_known_args(words)[0], name)
 
 
-def fields_of(script: ModuleType) -> list[dataclasses.Field[Any]]:
-    """The fields of the dataclasses that a script defines or imports."""
-    classes = [value for value in vars(script).values() if isinstance(value, type) and dataclasses.is_dataclass(value)]
-    return [field for each in classes for field in dataclasses.fields(each)]
+def has_switch(words: Iterable[str], name: str) -> bool:
+    """Whether a command line turns a switch on. Its last mention counts."""
+    name = name.replace("-", "_")
+    flags = (word[2:].replace("-", "_") for word in with_switches(words, [name]) if word.startswith("--"))
+    return [flag for flag in flags if flag in (name, f"no_{name}")][-1:] == [name]
 
 
-def switches_of(script: ModuleType) -> set[str]:
-    return {field.name for field in fields_of(script) if field.type in (bool, "bool")}
+def dataclasses_of(kind: Any) -> list[Any]:
+    """The dataclass itself, or the members of a union of subcommands."""
+    if get_origin(kind) is Annotated:
+        return dataclasses_of(get_args(kind)[0])
+    return [each for member in get_args(kind) for each in dataclasses_of(member)] or [kind]
 
 
-def flag_of(path: Path, script: ModuleType, words: list[str]) -> str | None:
-    """The flag that put a path where it is, given the script's command line: that of the innermost folder."""
-    flags = {}
-    for field in fields_of(script):
-        if field.type in (Path, Path | None, "Path", "Path | None"):
-            if isinstance(value := value_of(words, field.name, field.default), str | Path):
-                flags[Path(value).absolute()] = f"--{field.name.replace('_', '-')}"
-    path = path.absolute()
-    related = [folder for folder in flags if path.is_relative_to(folder) or folder.is_relative_to(path)]
-    return flags[max(related)] if related else None
-
-
-def expand_home(path: str | Path) -> str:
-    """The path with the home folder for a leading ~, unless it exists as it is: earlier releases made such folders."""
-    return str(path) if str(path) != "~" and os.path.exists(path) else os.path.expanduser(path)
-
-
-def with_home(word: str) -> str:
-    """A word of a command line with its ~ expanded. Shells leave that of --data-dir=~/data, and sweeps have none."""
-    flag, equals, value = word.partition("=") if word.startswith("--") else ("", "", word)
-    if value.startswith("~/") and os.path.exists(value):
-        print(f"{value} is taken as {os.path.abspath(value)}, which exists; move it to use the home folder", flush=True)
-    return flag + equals + expand_home(value)
+def switches_of(kind: Any) -> set[str]:
+    fields = (field for each in dataclasses_of(kind) for field in dataclasses.fields(each))
+    return {field.name for field in fields if field.type in (bool, "bool")}
 
 
 def with_switches(words: Iterable[str], switches: Collection[str]) -> list[str]:
@@ -80,12 +119,47 @@ def with_switches(words: Iterable[str], switches: Collection[str]) -> list[str]:
     return result
 
 
-def convert_paths(args: Any) -> None:
-    """Makes paths without a ~ of the fields of a dataclass that take paths, even if it is frozen."""
-    for field in dataclasses.fields(args):
-        value = getattr(args, field.name)
-        if value and "Path" in str(field.type):
-            if isinstance(value, str | Path):
-                object.__setattr__(args, field.name, Path(expand_home(value)))
-            elif isinstance(value, list | tuple):
-                object.__setattr__(args, field.name, type(value)(Path(expand_home(each)) for each in value))
+def expand_home(path: str | Path) -> str:
+    """The path with the home folder for a leading ~, unless it exists as it is: earlier releases made such folders."""
+    return str(path) if str(path) != "~" and os.path.exists(path) else os.path.expanduser(path)
+
+
+def with_home(word: str) -> str:
+    """A word of a command line with its ~ expanded. Shells leave that of --data-dir=~/data, and sweeps have none."""
+    flag, equals, value = word.partition("=") if word.startswith("--") else ("", "", word)
+    if value.startswith("~/") and os.path.exists(value):
+        print(f"{value} is taken as {os.path.abspath(value)}, which exists; move it to use the home folder", flush=True)
+    return flag + equals + expand_home(value)
+
+
+def configure_process(args: Any) -> None:
+    """Ctrl-C ends the process at once, figures need no display, and a full GPU or read-only folder is one line."""
+    if hasattr(builtins, "__IPYTHON__") or hasattr(sys, "ps1") or sys.flags.inspect:
+        return  # an interactive process outlives the script
+    import matplotlib  # only here: workers that draw nothing import this module
+
+    end_on_interrupt()
+    matplotlib.use("Agg")
+    if sys.excepthook is sys.__excepthook__:
+        sys.excepthook = partial(report_error, args)
+
+
+def flag_of(path: Path, args: Any) -> str | None:
+    """The flag that put a path where it is. Of several, it is the one with the innermost folder."""
+    flags = {value.absolute(): name for name, value in vars(args).items() if isinstance(value, Path)}
+    path = path.absolute()
+    related = [folder for folder in flags if path.is_relative_to(folder) or folder.is_relative_to(path)]
+    return f"--{flags[max(related)].replace('_', '-')}" if related else None
+
+
+def report_error(args: Any, kind: type[BaseException], error: BaseException, traceback: TracebackType | None) -> None:
+    """Prints an uncaught error as Python does, but a read-only folder or a full GPU as one line with the remedy."""
+    if isinstance(error, OSError) and isinstance(error.filename, str | Path):
+        if refusal := write_refusal(error, flag_of(Path(error.filename), args) or "folder"):
+            return print(refusal, file=sys.stderr)
+    if not (isinstance(error, RuntimeError) and re.search(GPU_IS_FULL, str(error))):
+        return sys.__excepthook__(kind, error, traceback)
+    remedies = {"batch_size": "halve --batch-size", "laptop": "run --laptop", "device": "take another --device"}
+    offered = [remedy for name, remedy in remedies.items() if hasattr(args, name)]
+    advice = ", or ".join([*offered, "stop the other jobs that nvidia-smi lists"])
+    print(f"The GPU ran out of memory; {advice} (docs/install.md)", file=sys.stderr)

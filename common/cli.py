@@ -1,19 +1,15 @@
-"""What every script does around its work: errors of one line, complete files, worker processes, defaults of a task."""
+"""What every script does around its work: errors of one line, complete files, and worker processes."""
 
 from __future__ import annotations
 
-import builtins
 import contextlib
-import dataclasses
 import errno
 import getpass
 import json
 import multiprocessing
 import operator
 import os
-import re
 import secrets
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -21,7 +17,6 @@ from concurrent.futures import ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from functools import partial
 from pathlib import Path
-from types import TracebackType
 from typing import Any, TypeVar
 from unittest import mock
 
@@ -29,17 +24,13 @@ import h5py
 import numpy as np
 from tqdm import tqdm
 
-from common.arguments import PRESETS, flag_of, given_fields, switches_of, value_of, with_home, with_switches
-from common.system import end_on_interrupt, end_with_parent
+from common.system import end_with_parent
 
 ABANDONED = 3600  # seconds after which a temporary file is one that a killed process left
 LONGEST_SETTING = 300  # characters of a value that a refusal shows
 NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.ENOTSUP, 524)  # how flock fails; 524 is the kernel's own ENOTSUPP
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 NOT_ALLOWED = (errno.EACCES, errno.EPERM, errno.EROFS)
-GPU_IS_FULL = r"(CUDA|HIP)( error:)? out of memory|CU(BLAS|DNN)_STATUS_\w*ALLOC"  # in torch's messages
-# Released copies of these scripts leave `start_script` to the import of this module, at its end.
-TOOLS = ("export_latents", "import_data", "label_actions", "make_figures", "make_masks", "reproduce")
 Result = TypeVar("Result")
 
 
@@ -73,23 +64,22 @@ def sync(path: Path) -> None:
         os.close(descriptor)
 
 
-def write_refusal(error: BaseException, flag: str | None = None) -> str | None:
-    """The line for an error that a read-only folder caused, else None. flag: None finds it among the script's."""
+def write_refusal(error: BaseException, flag: str) -> str | None:
+    """The line for an error that a read-only folder caused, else None. flag: the one that chooses the folder."""
     if not (isinstance(error, OSError) and error.errno in NOT_ALLOWED and isinstance(error.filename, str | Path)):
         return None
     path = Path(error.filename)
     existing = next(each for each in (path, *path.parents) if os.path.exists(each))
     if os.access(existing, os.W_OK) or not os.access(existing, os.R_OK):
         return None
-    flag = flag or flag_of(path, sys.modules["__main__"], sys.argv[1:])
-    return f"{existing} cannot be written ({error.strerror}); take another {flag or 'folder'}, or a copy of it"
+    return f"{existing} cannot be written ({error.strerror}); take another {flag}, or a copy of it"
 
 
 @contextlib.contextmanager
 def writing(path: Path, flag: str | None = None) -> Iterator[None]:
     """Within it, a full disk is a UserError that names the file, also if a library wraps the error in its own.
 
-    flag: the one that chooses another folder if this is read-only. None leaves that error to `report_error`.
+    flag: the one that chooses another folder if this is read-only. None leaves that error to the script's end.
     """
     try:
         yield
@@ -232,19 +222,6 @@ def in_processes(work: Callable[..., Any], jobs: list[tuple[Any, ...]], workers:
             pass
 
 
-def report_error(kind: type[BaseException], error: BaseException, traceback: TracebackType | None) -> None:
-    """Prints an uncaught error as Python does, but a read-only folder or a full GPU as one line with the remedy."""
-    if refusal := write_refusal(error):
-        return print(refusal, file=sys.stderr)
-    if not (isinstance(error, RuntimeError) and re.search(GPU_IS_FULL, str(error))):
-        return sys.__excepthook__(kind, error, traceback)
-    flags = getattr(sys.modules["__main__"], "Args", None)
-    remedies = {"batch_size": "halve --batch-size", "laptop": "run --laptop", "device": "take another --device"}
-    offered = [remedy for name, remedy in remedies.items() if hasattr(flags, name)]
-    advice = ", or ".join([*offered, "stop the other jobs that nvidia-smi lists"])
-    print(f"{Path(sys.argv[0]).name}: the GPU ran out of memory; {advice} (docs/install.md)", file=sys.stderr)
-
-
 def name_the_account() -> None:
     """In many containers the user has no name. torch needs one for the folder of its cache."""
     try:
@@ -253,49 +230,4 @@ def name_the_account() -> None:
         os.environ["USER"] = str(os.getuid())
 
 
-def start_script() -> None:
-    """Sets the process up as a command: switches take values, ~ is home, Ctrl-C ends it, figures need no display."""
-    import matplotlib  # only here: workers that draw nothing import this module
-
-    sys.argv[1:] = with_switches(map(with_home, sys.argv[1:]), switches_of(sys.modules["__main__"]))
-    is_interactive = hasattr(builtins, "__IPYTHON__") or hasattr(sys, "ps1") or sys.flags.inspect
-    if not is_interactive:  # else the process outlives the script
-        end_on_interrupt()
-        matplotlib.use("Agg")
-        if sys.excepthook is sys.__excepthook__:
-            sys.excepthook = report_error
-
-
-def has_switch(argv: list[str], name: str) -> bool:
-    """Whether a command line turns a switch on. Its last mention counts."""
-    name = name.replace("-", "_")
-    words = (word.replace("-", "_") for word in with_switches(argv, [name]) if word.startswith("--"))
-    mentions = [word[2:] for word in words if word[2:] in (name, f"no_{name}")]
-    return mentions[-1:] == [name]
-
-
-def require_preset(args: Any, default: Any) -> None:
-    """Warns of `Args(laptop=True)`, which names a preset but has few of its values. default: the preset's."""
-    plain = {field.name: field.default for field in dataclasses.fields(args)}
-    changed = [name for name in plain.keys() - {"env", *PRESETS} if getattr(default, name) != plain[name]]
-    missing = [name for name in changed if getattr(args, name) == plain[name] and name not in given_fields(sys.argv)]
-    for preset in PRESETS:
-        if getattr(args, preset, False) and 2 * len(missing) > len(changed):
-            flags = "quick=True" if preset == "quick" else "quick=False, laptop=True"
-            remedy = f"dataclasses.replace(defaults({args.env!r}, {flags}), ...)"
-            print(f"warning: Args({preset}=True) does not apply the preset; for that, use {remedy}", flush=True)
-
-
-def env_and_quick(argv: list[str], env: str) -> tuple[str, bool]:
-    """The --env of a command line (`env` if it has none) and whether it has --quick: the defaults depend on them.
-
-    Given the process's own command line, it calls `start_script`, so that every copy of a method script does.
-    """
-    if argv == sys.argv[1:]:
-        start_script()
-    return value_of(argv, "env", env), has_switch(argv, "quick")
-
-
 name_the_account()  # now, since a script's import of torchvision already asks for it
-if Path(getattr(sys.modules["__main__"], "__file__", None) or "").stem in TOOLS:
-    start_script()

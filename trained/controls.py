@@ -6,6 +6,7 @@ python -m trained.controls --env cheetah-run --features silhouettes
 from __future__ import annotations
 
 import itertools
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
@@ -13,13 +14,13 @@ from typing import Literal
 import numpy as np
 import torch
 import torch.nn.functional as F
-import tyro
 from sklearn.decomposition import PCA
 from sklearn.kernel_approximation import RBFSampler
 from sklearn.pipeline import make_pipeline
 from torch import Tensor
 
-from common.cli import UserError, start_script, write_json
+from common.arguments import parse_flags
+from common.cli import UserError, write_json
 from common.data import Batch, Dataset, normalise, stored_name
 from common.device import get_device
 from common.evaluation import PAPER_LATENT_DIM, outputs
@@ -166,5 +167,4 @@ def main(args: Args, branch_count: int = 2000) -> None:
 
 
 if __name__ == "__main__":
-    start_script()
-    main(tyro.cli(Args, description=__doc__))
+    main(parse_flags(Args, sys.argv[1:], __doc__))

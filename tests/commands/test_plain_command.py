@@ -350,7 +350,7 @@ def begin(command, capsys):
         cli.write_json(meta, make_dataset.settings_of(args) | {"shards": {"train": 1}})
         raise InterruptedError(meta.parent)
 
-    with mock.patch("common.arguments.convert_paths", write_settings), pytest.raises(InterruptedError) as stop:
+    with mock.patch("common.arguments.validate_args", write_settings), pytest.raises(InterruptedError) as stop:
         run(command)
     return stop.value.args[0]
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import tyro
 
-from common.cli import env_and_quick
+from common.arguments import has_switch, value_of
 
 # Frozen networks are small and random, since the real weights are not on every machine.
 SCRIPTS = {
@@ -40,7 +40,7 @@ def parse(script: str, *flags: str) -> Any:
     """The arguments of a tiny run."""
     module = importlib.import_module(script)
     words = [*BASELINES.get(script, f"{TINY} {SCRIPTS.get(script, '')}").split(), *flags]
-    default = module.defaults(*env_and_quick(words, "cheetah-run"))
+    default = module.defaults(value_of(words, "env", "cheetah-run"), has_switch(words, "quick"))
     return tyro.cli(module.Args, default=default, args=words)
 
 

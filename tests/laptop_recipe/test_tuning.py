@@ -33,7 +33,7 @@ def command_args(command, monkeypatch):
 
     script, *words = command.removeprefix("python ").split()
     monkeypatch.setattr(sys, "argv", [script, *words])
-    with mock.patch("tyro.cli", parse), mock.patch("common.cli.start_script"), pytest.raises(Parsed) as parsed:
+    with mock.patch("tyro.cli", parse), pytest.raises(Parsed) as parsed:
         runpy.run_path(str(ROOT / script), run_name="__main__")
     return parsed.value.args[0]
 
