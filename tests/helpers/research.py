@@ -10,7 +10,7 @@ from unittest import mock
 import research_cases
 from checkout import ROOT
 
-from common import cli
+from common import arguments
 from common.cli import read_json
 
 FIRST = "import_data.py videos day1 --name d --size 32 --masks day1-masks --actions day1-actions --workers 1"
@@ -34,7 +34,7 @@ def python(command):
     script = script if Path(script).exists() else str(ROOT / script)
     importlib.invalidate_caches()
     with mock.patch.multiple(sys, argv=[script, *words], orig_argv=["python", script, *words]):
-        with mock.patch.object(cli, "end_on_interrupt"):
+        with mock.patch.object(arguments, "end_on_interrupt"):
             runpy.run_path(script, run_name="__main__")
 
 
