@@ -19,6 +19,7 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from baselines.skeleton import ActionDecoder, StridedEncoder, orthogonal_init, random_shift
+from common import action_files
 from common.arguments import parse_flags
 from common.cli import write_json
 from common.data import Dataset, open_split
@@ -99,8 +100,11 @@ def main(args: Args, new_network: Callable[[Dataset], nn.Module] = strided_idm) 
     settings |= {name: value for name, value in train_set.meta.items() if name.endswith(" masks")}
     settings |= {} if new_network is strided_idm else {"network": new_network.__name__}
     labels.claim(train_set, args.name, settings)
-    path = labels.settings_path(train_set, args.name).with_suffix(".quality.json")
-    if all(file.exists() for file in [path, *labels.files(train_set, args.name), *labels.files(test_set, args.name)]):
+    path = action_files.settings_path(train_set, args.name).with_suffix(".quality.json")
+    if all(
+        file.exists()
+        for file in [path, *action_files.files(train_set, args.name), *action_files.files(test_set, args.name)]
+    ):
         print(f"{path} is finished")
         return
 

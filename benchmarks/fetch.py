@@ -32,6 +32,7 @@ from benchmarks import fetch_sim, laptop_idm
 from benchmarks.changes import CAMERAS, KINDS, Change, enlarged
 from benchmarks.fetch_sim import COLUMNS, EXPERTS, Actor, Episode, RandomPlay, Simulator
 from benchmarks.records import origin
+from common import action_files
 from common.arguments import parse_flags
 from common.cli import UserError, atomic_path, keep_settings, read_json, write_json
 from common.data import Dataset
@@ -174,10 +175,10 @@ def infer_actions(args: Args, source: str, seed: int) -> str:
 def label_quality(args: Args, name: str) -> dict[str, Any]:
     """What label_actions.py printed, and the error that it could not know: that on the unlabelled train episodes."""
     train_set = Dataset(args.folder / "data", args.name, "train")
-    inferred, labelled = labels.read(train_set, name)
+    inferred, labelled = train_set.inferred_actions(name)
     others = np.setdiff1d(train_set.transitions, labelled)
     true = train_set.rows["action"][others]
-    quality = read_json(labels.settings_path(train_set, name).with_suffix(".quality.json"))
+    quality = read_json(action_files.settings_path(train_set, name).with_suffix(".quality.json"))
     return quality | {"unlabelled_nmse": labels.nmse(inferred[others], true, true.var(0, dtype=np.float64).mean())}
 
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from baselines import idm
+from common import action_files
 from common.arguments import parse_flags
 from common.cli import read_json, write_json
 from common.data import Dataset
@@ -47,7 +48,7 @@ def main(args: Args) -> None:
     for dataset, known in ((train_set, labelled), (test_set, labelled[:0])):
         labels.write(dataset, args.name, idm.predict(network, dataset, dataset.transitions, device), known)
     quality = {"labels": count, "test_nmse": result[f"idm-{count}"]["nmse"]}
-    write_json(labels.settings_path(train_set, args.name).with_suffix(".quality.json"), quality)
+    write_json(action_files.settings_path(train_set, args.name).with_suffix(".quality.json"), quality)
 
 
 if __name__ == "__main__":

@@ -17,12 +17,11 @@ from typing import Any
 import numpy as np
 import torch
 
-from common import action_columns
+from common import action_columns, action_files
 from common.action_columns import Column
 from common.cli import UserError
 from common.data import Dataset
 from common.tasks import get_task
-from lamtools.robot import labels
 from lamtools.robot.aligned import Aligned
 from lamtools.robot.scene import Scene
 from lamtools.robot.sources import source_file
@@ -143,7 +142,7 @@ def open_all(folders: Sequence[Path], own: Dataset, needs_masks: bool = True) ->
         for other in others:
             still = {name for name, column in columns.items() if column.kind == "still"}
             columns |= {name: column for name, column in columns_by_name(other).items() if name in still}
-        labels.adopt_columns(own, action_columns.to_meta([*columns.values()]))
+        action_files.adopt_columns(own, action_columns.to_meta([*columns.values()]))
     for other in others:
         require_compatible(own, other)
     return others
@@ -182,7 +181,7 @@ def disagreements(own: Dataset, other: Dataset, predicted: np.ndarray, true: np.
 
 def checksum(dataset: Dataset) -> int:
     """Of a split's frames, masks and actions."""
-    shards = [labels.checksums(dataset, shard) for shard in range(len(dataset.shards))]
+    shards = [action_files.checksums(dataset, shard) for shard in range(len(dataset.shards))]
     return zlib.crc32(dataset.rows["action"][dataset.labelled_transitions].tobytes() + np.array(shards).tobytes())
 
 

@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 import torch
 
+from common.action_columns import Column, to_meta
 from common.cli import UserError, atomic_path, keep_settings, write_arrays
 from common.data import Dataset, normalise, ordered, shuffled
 
@@ -79,6 +80,13 @@ def test_labels_are_whole_episodes(data_dir):
     assert sorted(counts) == [10, 25, 25]
     with pytest.raises(UserError, match="only 300 transitions"):
         dataset.labelled(301, seed=1)
+
+
+def test_actions_return_to_the_sources_units(data_dir):
+    dataset = Dataset(data_dir, "planted", "test")
+    dataset.meta |= to_meta([Column("dx", low=0, high=20), Column("grip", "switch", low=3, high=7)])
+    values = dataset.to_source_units(torch.tensor([[-1, 0.2], [0.5, -0.2]]))
+    assert {name: column.tolist() for name, column in values.items()} == {"dx": [0, 15], "grip": [7, 3]}
 
 
 def test_a_union_of_masks(data_dir, tmp_path):

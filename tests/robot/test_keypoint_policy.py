@@ -330,7 +330,7 @@ def test_a_resumed_run_without_true_actions_ends_with_the_same_bits(first, tmp_p
 def test_labelled_only_sees_no_inferred_action(first):
     dataset = Dataset(first.data_dir, first.env, "train")
     labels.claim(dataset, "zeros", {})
-    labels.write(dataset, "zeros", np.zeros((1000, 2)), labels.read(dataset, first.actions)[1])
+    labels.write(dataset, "zeros", np.zeros((1000, 2)), dataset.inferred_actions(first.actions)[1])
     alone = replace(first, labelled_only=True, variant="alone", policy_updates=20)
     zeros = replace(alone, actions="zeros", variant="zeros")
     keypoint_policy.main(alone)

@@ -16,10 +16,11 @@ import keypoint_policy
 import label_actions
 from baselines import masked_idm
 from benchmarks import idm_labels, laptop_idm, many_labels
+from common import action_files
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
 from common.masks import dilate
-from lamtools.robot import labels, pose
+from lamtools.robot import pose
 
 pytestmark = pytest.mark.slow
 
@@ -35,7 +36,7 @@ def args(data_dir, tmp_path, monkeypatch):
 
 def stored(args, split="train"):
     dataset = Dataset(args.data_dir, args.env, split)
-    return dataset, *labels.read(dataset, args.name)
+    return dataset, *dataset.inferred_actions(args.name)
 
 
 def quality(args):
@@ -101,7 +102,7 @@ def test_a_single_episode_is_cross_validated_in_parts(args):
 def test_a_rerun_completes_the_actions_and_refuses_other_settings(args):
     label_actions.main(args)
     dataset, actions, _ = stored(args)
-    labels.files(dataset, args.name)[1].unlink()
+    action_files.files(dataset, args.name)[1].unlink()
     with pytest.raises(UserError, match=r"00001\.actions-four\.h5 is missing; make the actions with .*--name four"):
         stored(args)
     with pytest.raises(UserError, match="num_labels was 100, is 75"):
@@ -166,7 +167,7 @@ def test_older_actions_warn_of_a_newer_shard(args, capsys):
     without_checksums(args)
     dataset = stored(args)[0]
     assert "is newer" not in capsys.readouterr().out
-    os.utime(labels.files(dataset, args.name)[1], (0, 0))
+    os.utime(action_files.files(dataset, args.name)[1], (0, 0))
     stored(args)
     assert "00001.h5 is newer than 00001.actions-four.h5" in capsys.readouterr().out
 

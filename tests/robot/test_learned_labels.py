@@ -16,7 +16,7 @@ from common import action_columns
 from common.action_columns import Column
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
-from lamtools.robot import borrowed, coverage, labels, learned_code
+from lamtools.robot import borrowed, coverage, learned_code
 from trained.control import Controller
 
 ARGS = label_actions.Args("task", align=False, code="pose")
@@ -35,7 +35,7 @@ def inferred(args):
     """The train split's actions in the source's units, (T, 4)."""
     label_actions.main(args)
     dataset = Dataset(args.data_dir, args.env, "train")
-    actions = labels.read(dataset, args.name)[0]
+    actions = dataset.inferred_actions(args.name)[0]
     values = action_columns.decode(action_columns.from_meta(dataset.meta), actions)
     return np.stack([values[column.name] for column in flying.COLUMNS], axis=1)
 
@@ -111,7 +111,7 @@ def test_borrowed_labels_are_converted_and_help_beside_the_datasets_own():
     np.testing.assert_array_equal(actions[:100], true[:100])
 
     label_actions.main(replace(BORROWING, name="none", num_episodes=0))
-    assert not len(labels.read(Dataset(Path("data"), "task", "train"), "none")[1])
+    assert not len(Dataset(Path("data"), "task", "train").inferred_actions("none")[1])
     flying.write(PLAY, labelled=24, columns=columns, seed=2)
     with pytest.raises(UserError, match="labels_from was"):
         label_actions.main(replace(BORROWING, name="both"))
@@ -144,7 +144,7 @@ def test_borrowed_columns_are_refused_once_the_dataset_has_its_own():
     meta = Path("data/task/meta.json")
     write_json(meta, read_json(meta) | action_columns.to_meta([*flying.COLUMNS[1:], flying.COLUMNS[0]]))
     with pytest.raises(UserError, match=r"the true actions of .* have changed"):
-        labels.read(Dataset(Path("data"), "task", "train"), "inferred")
+        Dataset(Path("data"), "task", "train").inferred_actions("inferred")
 
 
 def with_column(**changes):

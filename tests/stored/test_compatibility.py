@@ -33,7 +33,6 @@ from common import dino_weights
 from common.cli import read_json
 from common.data import Dataset
 from common.run import releases
-from lamtools.robot import labels
 
 DINO = "vit_small_patch14_dinov2.lvd142m"
 FINISHED = Path("runs/masklam/cheetah-run/finished/seed1")
@@ -119,11 +118,11 @@ def test_inferred_actions(release):
     if not has_script(release, "label_actions"):
         pytest.skip("this release infers no actions")
     train_set = Dataset(Path("data"), "cheetah-run", "train")
-    actions, labelled = labels.read(train_set, "inferred")
+    actions, labelled = train_set.inferred_actions("inferred")
     assert len(labelled) == 12 and np.isfinite(actions[train_set.transitions]).all()
     np.testing.assert_array_equal(actions[labelled], train_set.rows["action"][labelled])
     run_main(label_actions, old_versions.action_flags(release))
-    np.testing.assert_array_equal(labels.read(train_set, "inferred")[0], actions)
+    np.testing.assert_array_equal(train_set.inferred_actions("inferred")[0], actions)
 
 
 def test_scripts_are_known_as_released(source):

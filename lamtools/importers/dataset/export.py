@@ -14,7 +14,6 @@ from common import action_columns
 from common.cli import UserError, atomic_path, write_json
 from lamtools.importers.actions.exports import INDEX, Exported, escaped, read_index, table_stem
 from lamtools.importers.dataset.sources import fingerprints, frame_sources
-from lamtools.robot import labels
 
 if TYPE_CHECKING:
     from common.data import Dataset
@@ -22,7 +21,7 @@ if TYPE_CHECKING:
 
 def export(folder: Path, datasets: list[Dataset], name: str) -> None:
     """Writes <recording>.csv for each recording: a row for each transition, with the source's frame number and time."""
-    write_tables(folder, datasets, [labels.read(dataset, name)[0] for dataset in datasets])
+    write_tables(folder, datasets, [dataset.inferred_actions(name)[0] for dataset in datasets])
 
 
 def as_text(rows: pd.DataFrame) -> bytes:
