@@ -1,11 +1,11 @@
-"""Make a data set: play the expert and render every state clean and with distractors, with the agent's mask in each.
+"""Make a dataset: play the expert and render every state clean and with distractors, with the agent's mask in each.
 
     python make_dataset.py --env cheetah-run --laptop
 
-Writes data/<env>/train and data/<env>/test, one process per core, and a picture of episodes. Rerun the same command to
-go on after a stop; several machines that share a disk may run it at the same time. Paper scale (the default without
-a preset) takes about 260 GB for a task of the Control Suite, 117 GB for one of Meta-World. There, masks of
-what can be moved are stored too: --mask-source gt+object.
+Writes data/<env>/train and data/<env>/test, one process per core, and a figure of episodes. Rerun the same command to
+resume; several machines that share a disk may run it at the same time. Paper scale (the default without a preset)
+takes about 260 GB for a task of the Control Suite, and 117 GB for one of Meta-World. There, masks of the movable
+objects are stored too: --mask-source gt+object.
 """
 
 from __future__ import annotations
@@ -15,22 +15,29 @@ import functools
 import json
 import math
 import random
-import shutil
 import sys
 import time
 import zlib
-from collections.abc import Iterator
-from dataclasses import asdict, dataclass, field, replace
+from collections.abc import Collection, Iterator
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Any, Literal
 
 import gymnasium
 import numpy as np
-import tyro
 
+from common import advice
 from common.arguments import PRESETS, given_fields, validate_args, warn_of_unapplied_preset
-from common.cli import UserError, describe_changes, in_processes, in_worker, keep_settings, read_json, write_arrays
-from common.installation import python_command
+from common.cli import (
+    UserError,
+    describe_changes,
+    in_processes,
+    in_worker,
+    keep_settings,
+    read_json,
+    require_room,
+    write_arrays,
+)
 from common.sim.distractors import DistractorConfig, check_clips, davis_clips
 from common.sim.envs import make_env
 from common.sim.experts import Expert, ExpertName, RandomPlay, load_expert
@@ -39,26 +46,35 @@ from common.system import cpu_count
 from common.tasks import get_task, is_meta_world
 
 SPLITS = ("train", "test")
-Render = Literal["clean", "distractor", "both"]
 TIMED_STEPS = 5
+MAX_SHARDS = 100_000  # of a split, since a shard's number has five digits
 DATA_PRESETS = (*PRESETS, "starter")
 NEVER_KEPT = ("env", "seed", "renders")  # a command that resumes a dataset must repeat these
-# Train and test transitions of --starter. The method scripts label 128,000.
-STARTER = {"dcs": (450_000, 50_000), "dmw": (150_000, 15_000)}
+OMITTED_IF_OFF = ("action_noise", "noise_correlation", "pushes", "seed", "laptop", "starter")  # from meta.json
 SOFTWARE_QUALITY = {"dcs": "smooth", "dmw": "draft"}  # of --starter, if no GPU renders
-# Pushes show how the expert recovers from a tilt, which its clone needs. Action noise helps the cheetah less.
-LAPTOP_NOISE: dict[str, Any] = {"action_noise": 0.0, "noise_correlation": 0.0, "pushes": 0.0}
-CHEETAH_NOISE: dict[str, Any] = LAPTOP_NOISE | {"pushes": 2.0}
-# The other tasks begin by getting up, and short episodes put more of that among the labels.
-LAPTOP_BY_TASK: dict[str, dict[str, Any]] = {
+
+# What each preset changes, on the Control Suite (dcs) and on Meta-World (dmw).
+SIZES = ("train_transitions", "test_transitions", "shard_transitions")
+PAPER_SIZES = {"dcs": (9_000_000, 1_000_000, 10_000), "dmw": (1_000_000, 100_000, 2500)}
+STARTER_SIZES = {"dcs": (450_000, 50_000, 10_000), "dmw": (150_000, 15_000, 2500)}  # the methods label 128,000
+LAPTOP_SIZES = {"dcs": (90_000, 5000, 5000), "dmw": (24_000, 4000, 2000)}
+QUICK_SIZES = {"dcs": (15_000, 3000, 1000), "dmw": (6000, 1500, 500)}
+# A few minutes of training do not suffice under a moving camera.
+QUICK = {"episode_length": 250, "quality": "fast", "image_size": 64, "camera_scale": 0.0, "color_scale": 0.0}
+LAPTOP = {"renders": ("distractor",), "backgrounds": "synthetic", "num_videos": 32}
+LAPTOP_BY_SUITE = {
+    # Short episodes show more starts, and smooth edges tell the joint angles to less than a pixel.
+    "dcs": {"episode_length": 250, "quality": "smooth"},
+    "dmw": {"episode_length": 200, "quality": "draft", "camera_scale": 0.0, "color_scale": 0.0},
+}
+# Pushes show how the expert recovers from a tilt, which its clone needs. All but the cheetah begin by getting up, and
+# shorter episodes put more of that among the labels.
+LAPTOP_BY_TASK = {
+    "cheetah-run": {"pushes": 2.0},
     "walker-run": {"episode_length": 100},
     "hopper-hop": {"episode_length": 150, "pushes": 1.0},
     "humanoid-walk": {"episode_length": 100},
 }
-CONTROL_SUITE_TRANSITIONS = 90_000
-# Meta-World renders three times as slowly, and its objects need the paper's 128 pixels.
-LAPTOP_DMW: dict[str, Any] = {"train_transitions": 24_000, "test_transitions": 4000, "shard_transitions": 2000}
-LAPTOP_DMW |= {"episode_length": 200, "quality": "draft", "image_size": 128, "camera_scale": 0.0, "color_scale": 0.0}
 
 
 @dataclass(frozen=True)
@@ -78,7 +94,7 @@ class Args:
     play: random motions on Meta-World, as labels for other tasks (label_actions.py --labels-from)"""
     expert_dir: Path | None = None
     """folder of the expert's files; None: the usual place"""
-    renders: Annotated[tuple[Render, ...], tyro.conf.arg(aliases=["--render"])] = ("clean", "distractor")
+    renders: tuple[Literal["clean", "distractor"], ...] = ("clean", "distractor")
     """which renders to store"""
     quality: Literal["full", "smooth", "fast", "draft"] = "full"
     """fast: no shadows, reflections and multisampling; 7 (Meta-World) to 15 times as fast without a GPU.
@@ -98,7 +114,7 @@ class Args:
     quick: bool = False
     """a small set for two cores: short episodes, rendered fast, in front of moving backgrounds only"""
     data_dir: Path = Path("data")
-    """folder of the data sets"""
+    """folder of the datasets"""
     workers: int = cpu_count()
     """processes; they have no influence on what is written"""
     action_noise: float = 0.0
@@ -109,101 +125,56 @@ class Args:
     """the data of the method scripts' --laptop: the paper's distractors with synthetic backgrounds"""
     noise_correlation: float = 0.0
     """correlation of --action-noise between consecutive steps, from 0 to below 1"""
-    check: bool = field(default=False, kw_only=True)
+    check: bool = False
     """make nothing; only refuse a folder that was begun with other settings"""
-    starter: bool = field(default=False, kw_only=True)
+    starter: bool = False
     """the paper's distractors in under 10 GB; a method script without a preset makes it on a machine with a GPU"""
-    pushes: float = field(default=0.0, kw_only=True)
+    pushes: float = 0.0
     """Control Suite: standard deviation, in rad/s, of random pushes that tilt the body in one of 50 steps"""
 
     def __post_init__(self) -> None:
-        if self.starter and (self.quick or self.laptop):
+        if self.quick + self.laptop + self.starter > 1:
             raise UserError("--starter, --quick and --laptop are presets; give one of them")
-        if self.seed < 0:
-            raise UserError(f"--seed {self.seed} is negative; give 0 or more")
-        if not 0 <= self.action_noise < math.inf:
-            raise UserError(f"--action-noise {self.action_noise} is not a standard deviation; give 0 or more")
-        if not 0 <= self.noise_correlation < 1:
-            raise UserError(f"--noise-correlation {self.noise_correlation}: give at least 0 and less than 1")
-        if not 0 <= self.pushes < math.inf:
-            raise UserError(f"--pushes {self.pushes} is not a standard deviation; give 0 or more")
         if self.pushes and is_meta_world(self.env):
             raise UserError(f"--pushes is for the Control Suite, and {self.env} is a task of Meta-World")
-        if "both" in self.renders:
-            object.__setattr__(self, "renders", ("clean", "distractor"))
 
-
-def laptop_defaults(env: str) -> Args:
-    """Those of --laptop, without LAPTOP_DMW."""
-    shared = replace(
-        defaults(env, quick=True),
-        train_transitions=CONTROL_SUITE_TRANSITIONS,
-        test_transitions=5000,
-        shard_transitions=5000,
-        episode_length=250,  # short episodes show more starts
-        renders=("distractor",),
-        quality="smooth",  # edges tell the joint angles to less than a pixel
-        backgrounds="synthetic",
-        num_videos=32,
-        camera_scale=Args.camera_scale,
-        color_scale=Args.color_scale,
-        quick=False,
-        laptop=True,
-        **(CHEETAH_NOISE if env == "cheetah-run" else LAPTOP_NOISE),
-    )
-    return replace(shared, **LAPTOP_BY_TASK.get(env, {}))
+    @property
+    def folder(self) -> Path:
+        return self.data_dir / self.env
 
 
 def defaults(env: str, quick: bool, laptop: bool = False, starter: bool = False) -> Args:
-    """The defaults for a task; the other arguments on the command line override them."""
+    """The defaults for a task and a preset. The other flags of the command line override them."""
     task = get_task(env)
-    dmw = task.suite == "dmw"
+    sizes, changes = PAPER_SIZES, {"expert": "laom"}
     if starter:
-        train, test = STARTER[task.suite]
-        smaller = replace(defaults(env, quick=False), train_transitions=train, test_transitions=test)
-        return replace(smaller, expert="scripted" if dmw else "student", renders=("distractor",), starter=True)
-    if laptop:
-        return replace(laptop_defaults(env), **(LAPTOP_DMW if dmw else {}))
-    if quick:
-        return Args(
-            env=env,
-            train_transitions=6000 if dmw else 15_000,
-            test_transitions=1500 if dmw else 3000,
-            shard_transitions=500 if dmw else 1000,
-            episode_length=250,
-            expert="scripted" if dmw else "student",
-            quality="fast",
-            camera_scale=0.0,  # a few minutes of training do not suffice under a moving camera
-            color_scale=0.0,
-            quick=True,
-        )
-    return Args(
-        env=env,
-        train_transitions=1_000_000 if dmw else 9_000_000,
-        test_transitions=100_000 if dmw else 1_000_000,
-        shard_transitions=2500 if dmw else 10_000,
-        episode_length=task.max_steps,
-        expert="scripted" if dmw else "laom",
-        image_size=task.image_size,
-    )
+        sizes, changes = STARTER_SIZES, {"renders": ("distractor",), "starter": True}
+    elif laptop:
+        changes = LAPTOP | LAPTOP_BY_SUITE[task.suite] | LAPTOP_BY_TASK.get(env, {}) | {"laptop": True}
+        sizes = LAPTOP_SIZES
+    elif quick:
+        sizes, changes = QUICK_SIZES, QUICK | {"quick": True}
+    settings = {"episode_length": task.max_steps, "image_size": task.image_size, "expert": "student"} | changes
+    if task.suite == "dmw":
+        settings["expert"] = "scripted"
+    return Args(env=env, **dict(zip(SIZES, sizes[task.suite])), **settings)
 
 
-def is_default(args: Args, name: str) -> bool:
-    """Whether a setting was left to the preset."""
+def chosen_settings(args: Args, given: Collection[str]) -> set[str]:
+    """The settings that were not left to the preset. given: those that the command line names."""
     preset = defaults(args.env, args.quick, args.laptop, args.starter)
-    return getattr(args, name) == getattr(preset, name) and name not in given_fields(sys.argv)
+    return {*given, *(name for name, value in vars(args).items() if value != getattr(preset, name))}
 
 
-def keep_begun(args: Args) -> Args:
-    """The arguments; but a dataset that the same preset has begun keeps the settings that they leave out."""
-    meta = args.data_dir / args.env / "meta.json"
-    begun = {"action_noise": 0.0, "noise_correlation": 0.0, "pushes": 0.0} | (read_json(meta) if meta.exists() else {})
+def with_begun_settings(args: Args, chosen: Collection[str]) -> Args:
+    """The arguments with the settings that they leave out taken from the dataset, if the same preset has begun it."""
+    begun = {name: getattr(Args, name) for name in OMITTED_IF_OFF} | read_json(args.folder / "meta.json")
     if "train_transitions" not in begun or any(begun.get(name, False) != getattr(args, name) for name in DATA_PRESETS):
         return args
     differing = [name for name, value in settings_of(args).items() if begun.get(name, value) != value]
-    kept = {name: begun[name] for name in differing if name not in NEVER_KEPT and is_default(args, name)}
+    kept = {name: begun[name] for name in differing if name not in {*NEVER_KEPT, *chosen}}
     if kept:
-        print(f"{meta.parent} keeps its {' '.join(as_flags(kept))}; for the preset's, take another --data-dir")
+        print(f"{args.folder} keeps its {' '.join(as_flags(kept))}; for the preset's, take another --data-dir")
     args = replace(args, **kept)
     validate_args(args)
     return args
@@ -216,7 +187,7 @@ def as_flags(settings: dict[str, Any]) -> list[str]:
     return words
 
 
-def suit_renderer(args: Args) -> Args:
+def with_affordable_quality(args: Args) -> Args:
     """The arguments of a new starter dataset, with a cheaper quality if OpenGL renders in software."""
     with contextlib.closing(make_env(args.env, renders=("clean",), masks=False, quality="fast")) as env:
         env.reset(seed=0)
@@ -238,8 +209,8 @@ def settings_of(args: Args) -> dict[str, Any]:
 
 def require_same_flags(args: Args) -> None:
     """UserError, with the command that began it, if the dataset's folder has other settings."""
-    folder = args.data_dir / args.env
-    meta, new = read_json(folder / "meta.json"), settings_of(args)
+    folder, new = args.folder, settings_of(args)
+    meta = read_json(folder / "meta.json")
     way_out = f"another --data-dir, or delete {folder}"
     if "train_transitions" not in meta:
         raise UserError(f"{folder} holds an imported or converted dataset; take {way_out}")
@@ -253,7 +224,7 @@ def require_same_flags(args: Args) -> None:
         cause = f"another preset ({flags[0] if flags else 'none'})"
     preset = settings_of(defaults(args.env, old["quick"], old["laptop"], old["starter"]))
     flags += as_flags({name: old[name] for name, value in preset.items() if old[name] != value})
-    resume = python_command("make_dataset.py", "--env", args.env, "--data-dir", str(args.data_dir), *flags)
+    resume = advice.command("make_dataset.py", folder, *flags)
     raise UserError(f"{folder} was begun with {cause}. Resume it with `{resume}`, take {way_out}")
 
 
@@ -284,7 +255,7 @@ def make_player(args: Args, split: str) -> tuple[gymnasium.Env, Expert]:
         distractors=distractors,
         image_size=args.image_size,
         max_steps=args.episode_length,
-        at_most=is_default(args, "num_videos"),
+        at_most=True,  # `main` refuses a --num-videos of the user's that is not met
     )
     env.pushes = args.pushes
     return env, load_expert(args.env, args.expert, args.expert_dir)
@@ -360,8 +331,6 @@ def try_players(args: Args) -> tuple[float, str, dict[str, list[str]]]:
             step_seconds = seconds_per_step(env, expert)
             renderer = describe_renderer() if args.renders else "nothing"
         clips[split] = [clip.name for clip in env.clips]
-        if 0 < len(env.clips) < (args.num_videos or 0):
-            print(f"The {split} split gets all its {len(env.clips)} clips; the preset takes up to {args.num_videos}")
     return step_seconds, renderer, clips
 
 
@@ -376,8 +345,6 @@ def gigabytes_of(args: Args, transitions: int) -> float:
 
 def begin_starter(args: Args) -> None:
     """Prints what a starter dataset costs and gets DAVIS, with advice that also suits a method script's user."""
-    from common import advice  # only here: it imports torch
-
     frames, paper = args.train_transitions + args.test_transitions, defaults(args.env, quick=False)
     print(
         f"A starter dataset of {args.train_transitions:,} train transitions takes {gigabytes_of(args, frames):.1f} GB, "
@@ -393,87 +360,93 @@ def begin_starter(args: Args) -> None:
             flags = ["--starter", "--backgrounds", "synthetic", "--renders", *args.renders]
             raise UserError(
                 f"DAVIS cannot be downloaded ({error.__cause__ or error}). Put the archive's folder at "
-                f"{args.davis_dir}, or run `{advice.command('make_dataset.py', args.data_dir / args.env, *flags)}`"
+                f"{args.davis_dir}, or run `{advice.command('make_dataset.py', args.folder, *flags)}`"
             ) from error
 
 
-def main(args: Args) -> None:
-    from common.advice import duration  # only here: they import torch, which no worker needs
-    from common.data import Dataset
-    from common.pictures import contact_sheet
-
-    validate_args(args)
-    args, folder = keep_begun(args), args.data_dir / args.env
-    if args.noise_correlation and not args.action_noise:
-        print("warning: --noise-correlation has no effect without --action-noise")
-    if not (folder / "meta.json").exists() and any(folder.glob("*/*.h5")):
-        raise UserError(
-            f"{folder} holds files of an earlier version; take another --data-dir, or convert them: "
-            f"{python_command('import_data.py')} legacy {args.data_dir} --data-dir NEW"
-        )
-    if (folder / "meta.json").exists():
-        require_same_flags(args)
-    else:
-        warn_of_unapplied_preset(args, defaults(args.env, args.quick, args.laptop))
-    if args.check:
-        return
-    if args.starter:
-        begin_starter(args)
-        if is_default(args, "quality") and not (folder / "meta.json").exists():
-            args = suit_renderer(args)
-    step_seconds, renderer, clips = in_worker(try_players, args, flag="--workers")
-
-    jobs, shards, needed = [], {}, 0
-    for split, transitions in (("train", args.train_transitions), ("test", args.test_transitions)):
-        shards[split] = math.ceil(transitions / args.shard_transitions)
-        wanted = math.ceil(transitions / shards[split])
-        for shard in range(shards[split]):
-            path = folder / split / f"{shard:05d}.h5"
-            if not path.exists():
-                jobs.append((args, split, path, wanted))
-                needed += wanted
+def plan_shards(args: Args) -> tuple[dict[str, int], list[tuple[Args, str, Path, int]]]:
+    """The number of shards in each split, and a job for each missing one. UserError if they do not fit on the disk."""
+    totals = {"train": args.train_transitions, "test": args.test_transitions}
+    counts = {split: math.ceil(totals[split] / args.shard_transitions) for split in SPLITS}
+    lengths = {split: math.ceil(totals[split] / counts[split]) for split in SPLITS}
+    made = {split: len([*(args.folder / split).glob("[0-9]" * 5 + ".h5")]) for split in SPLITS}
+    gigabytes = gigabytes_of(args, sum(max(counts[split] - made[split], 0) * lengths[split] for split in SPLITS))
+    require_room(args.folder, gigabytes * 1e9, "make room, take another --data-dir, or lower --train-transitions")
+    if max(counts.values()) > MAX_SHARDS:
+        raise UserError(f"--shard-transitions {args.shard_transitions}: a split has at most {MAX_SHARDS:,} shards")
+    print(f"{args.folder}: {gigabytes:.2f} GB to write")
+    shards = ((split, args.folder / split / f"{number:05d}.h5") for split in SPLITS for number in range(counts[split]))
+    jobs = [(args, split, path, lengths[split]) for split, path in shards if not path.exists()]
     random.shuffle(jobs)  # so that machines which share the work seldom make the same file
+    return counts, jobs
 
-    gigabytes = gigabytes_of(args, needed)
-    args.data_dir.mkdir(parents=True, exist_ok=True)
-    free = shutil.disk_usage(args.data_dir).free / 1e9
-    sizes = f"{folder}: {gigabytes:.2f} GB to write, {free:.2f} GB free"
-    if gigabytes > free:
-        raise UserError(f"{sizes}; make room, take another --data-dir, or lower --train-transitions")
-    print(sizes)
 
-    settings = settings_of(args) | {"action_dim": get_task(args.env).action_dim, "shards": shards, "clips": clips}
-    for name in ("action_noise", "noise_correlation", "pushes", "seed", "laptop", "starter"):
-        if not settings[name]:  # runs and tables compare meta.json, also with datasets from before these flags
-            del settings[name]
-    advice = f"Repeat them to go on, take another --data-dir, or delete {folder}."
-    keep_settings(folder / "meta.json", settings, advice, settings_of(defaults(args.env, args.quick)))
-    if jobs:
-        workers = min(args.workers, cpu_count(), len(jobs))
-        print(
-            f"Rendering with {renderer}: {1000 * step_seconds:.0f} ms a step, so about "
-            f"{duration(needed * step_seconds / workers)} with --workers {workers}; "
-            f"the first file after {duration(jobs[0][-1] * step_seconds)}",
-            flush=True,
-        )
-    in_processes(make_shard, jobs, args.workers, args.env)
+def summarize(args: Args) -> None:
+    """Draws episodes of the finished dataset, and prints the size and the expert's return of each split."""
+    from common.data import Dataset  # only here: they import torch, which no worker needs
+    from common.pictures import contact_sheet
 
     datasets = [
         Dataset(args.data_dir, args.env, split, render=render, mask_source="+".join(mask_names(args.env)))
         for split in SPLITS
         for render in args.renders
     ]
-    contact_sheet(folder / "episodes.png", *datasets)
+    contact_sheet(args.folder / "episodes.png", *datasets)
     for dataset in datasets[:: len(args.renders)]:
         returns = np.add.reduceat(dataset.load("reward"), dataset.episode_start[:-1])
         outcome = f"return {returns.mean():.1f} +- {returns.std():.1f}"
         if is_meta_world(args.env):
             outcome += f", success rate {dataset.load('success').sum() / len(returns):.2f}"
         print(f"{dataset.folder}: {len(dataset.transitions):,} transitions in {len(returns):,} episodes, {outcome}")
-    print(f"Look at {folder / 'episodes.png'}")
+    print(f"Look at {args.folder / 'episodes.png'}")
+
+
+def main(args: Args, given: Collection[str] = ()) -> None:
+    """Makes or finishes a dataset. given: the flags that the command line names, even with the preset's values."""
+    validate_args(args)
+    chosen, is_begun = chosen_settings(args, given), (args.folder / "meta.json").exists()
+    if is_begun:
+        args = with_begun_settings(args, chosen)
+        require_same_flags(args)
+    elif any(args.folder.glob("*/*.h5")):
+        raise UserError(f"{advice.no_dataset(args.folder, args.quick)}, or take another --data-dir")
+    elif not given:
+        warn_of_unapplied_preset(args, defaults(args.env, args.quick, args.laptop))
+    if args.noise_correlation and not args.action_noise:
+        print("warning: --noise-correlation has no effect without --action-noise")
+    if args.check:
+        return
+    if args.starter and not is_begun and "quality" not in chosen:
+        args = with_affordable_quality(args)
+    shards, jobs = plan_shards(args)
+    if args.starter:
+        begin_starter(args)
+
+    step_seconds, renderer, clips = in_worker(try_players, args, flag="--workers")
+    for split, names in clips.items():
+        if 0 < len(names) < (args.num_videos or 0):
+            if "num_videos" in chosen:
+                cause = f"{args.backgrounds} has {len(names)} clips for the {split} split"
+                raise UserError(f"--num-videos {args.num_videos}: {cause}")
+            print(f"The {split} split gets all its {len(names)} clips; the preset takes up to {args.num_videos}")
+    settings = {name: value for name, value in settings_of(args).items() if value or name not in OMITTED_IF_OFF}
+    settings |= {"action_dim": get_task(args.env).action_dim, "shards": shards, "clips": clips}
+    remedy = f"Repeat them to resume, take another --data-dir, or delete {args.folder}."
+    keep_settings(args.folder / "meta.json", settings, remedy, settings_of(defaults(args.env, args.quick)))
+    if jobs:
+        workers, seconds = min(args.workers, cpu_count(), len(jobs)), [job[-1] * step_seconds for job in jobs]
+        print(
+            f"Rendering with {renderer}: {1000 * step_seconds:.0f} ms a step, so about "
+            f"{advice.duration(sum(seconds) / workers)} with --workers {workers}; "
+            f"the first file after {advice.duration(seconds[0])}",
+            flush=True,
+        )
+    in_processes(make_shard, jobs, args.workers, args.env)
+    summarize(args)
 
 
 if __name__ == "__main__":
     from common.command import parse_command  # only here: it imports torch, which no worker needs
 
-    main(parse_command(defaults, sys.argv[1:], __doc__)[0])
+    args, _ = parse_command(defaults, sys.argv[1:], __doc__)
+    main(args, given_fields(sys.argv[1:]))

@@ -5,8 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-import torch
-
 from common.cli import UserError, read_json
 from common.installation import python_command
 from common.tasks import get_task, is_meta_world
@@ -45,7 +43,7 @@ def mask_kind(settings: dict[str, Any]) -> str:
 
 
 def distill_duration(frames: int, image_size: int) -> str:
-    """Of make_masks.py --distill on one core."""
+    """The time that make_masks.py --distill takes on one core."""
     return duration(DISTILL_SECONDS + frames * image_size**2 / STUDENT_CPU)
 
 
@@ -54,8 +52,8 @@ def has_old_data(folder: Path) -> bool:
     return any(folder.rglob("*.h5"))
 
 
-def no_dataset(folder: Path, quick: bool, script: Path | None = None) -> str:
-    """The message for a folder without meta.json. UserError if it is empty and no task's. `script` has no effect."""
+def no_dataset(folder: Path, quick: bool) -> str:
+    """The message for a folder without meta.json. UserError if it is empty and no task's."""
     if has_old_data(folder):
         convert = f"`{python_command('import_data.py', 'legacy', str(folder.parent))} --data-dir NEW`"
         return f"{folder} has shards but no meta.json; if an earlier version made it, convert it with {convert}"
@@ -75,6 +73,8 @@ def no_dataset(folder: Path, quick: bool, script: Path | None = None) -> str:
 
 def make_masks(folder: Path, name: str, render: str, frames: int, image_size: int, needs_box: bool) -> str:
     """The two ways to SAM's masks for so many frames of a render; one, if the other render has masks of this name."""
+    import torch  # only here: the workers of make_dataset.py import this module
+
     flags = [] if name == "sam" else ["--name", name]
     flags += [] if render == "video" else ["--render", render]
     flags += ["--box", "X0", "Y0", "X1", "Y1"] if needs_box else []

@@ -17,6 +17,7 @@ from typing import Annotated, Any, get_args, get_origin
 import tyro
 
 from common.cli import write_refusal
+from common.limits import check_limits
 from common.system import end_on_interrupt
 
 PRESETS = ("quick", "laptop")
@@ -47,7 +48,10 @@ def parse_known_flags(
 
 
 def validate_args(args: Any) -> None:
-    """Turns the strings in a dataclass's path fields into paths. A `main` calls it first, for calls from Python."""
+    """Turns the strings in a dataclass's path fields into paths, and checks its numbers and names by common/limits.py.
+
+    A script's `main` calls it first, since a program may call `main` without a command line.
+    """
     for field in dataclasses.fields(args):
         value = getattr(args, field.name)
         if value and "Path" in str(field.type):
@@ -55,6 +59,7 @@ def validate_args(args: Any) -> None:
                 object.__setattr__(args, field.name, Path(expand_home(value)))  # the dataclass may be frozen
             elif isinstance(value, list | tuple):
                 object.__setattr__(args, field.name, type(value)(Path(expand_home(each)) for each in value))
+    check_limits(args)
 
 
 def warn_of_unapplied_preset(args: Any, default: Any) -> None:

@@ -10,6 +10,7 @@ import multiprocessing
 import operator
 import os
 import secrets
+import shutil
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -28,7 +29,7 @@ from common.system import end_with_parent
 
 ABANDONED = 3600  # seconds after which a temporary file is one that a killed process left
 LONGEST_SETTING = 300  # characters of a value that a refusal shows
-NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.ENOTSUP, 524)  # how flock fails; 524 is the kernel's own ENOTSUPP
+MAX_JSON_DEPTH = 100
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 NOT_ALLOWED = (errno.EACCES, errno.EPERM, errno.EROFS)
 Result = TypeVar("Result")
@@ -113,15 +114,38 @@ def atomic_path(path: Path) -> Iterator[Path]:
         temporary.unlink(missing_ok=True)
 
 
-def read_json(path: Path) -> Any:
+def require_room(folder: Path, needed_bytes: float, advice: str) -> None:
+    """UserError, which ends in `advice`, unless so many bytes fit on the disk of a folder. It need not exist yet."""
+    free = shutil.disk_usage(next(each for each in (folder, *folder.parents) if each.exists())).free
+    if needed_bytes > free:
+        raise UserError(f"{folder}: {needed_bytes / 1e9:,.2f} GB to write, {free / 1e9:,.2f} GB free; {advice}")
+
+
+def parse_json(text: str | bytes, source: Path | str, **options: Any) -> Any:
+    """As `json.loads`. UserError, which names the source, if the text is invalid or nested beyond MAX_JSON_DEPTH."""
+    too_deep = UserError(f"{source} has lists or objects nested more than {MAX_JSON_DEPTH} deep")
+    try:
+        value = json.loads(text, **options)
+    except RecursionError:
+        raise too_deep from None
+    except ValueError as error:
+        refuse_pointer(source)
+        raise UserError(f"{source} is not valid JSON ({error})") from error
+    level = [value]
+    for _ in range(MAX_JSON_DEPTH):
+        containers = (each for each in level if isinstance(each, list | dict))
+        level = [item for each in containers for item in (each.values() if isinstance(each, dict) else each)]
+    if any(isinstance(each, list | dict) for each in level):
+        raise too_deep
+    return value
+
+
+def read_json(path: Path, **options: Any) -> Any:
     """The content of a JSON file. UserError if it is missing or damaged."""
     try:
-        return json.loads(path.read_bytes())
+        return parse_json(path.read_bytes(), path, **options)
     except OSError as error:
         raise UserError(f"{path} does not open ({error.strerror})") from error
-    except ValueError as error:
-        refuse_pointer(path)
-        raise UserError(f"{path} is not valid JSON ({error})") from error
 
 
 def write_json(path: Path, value: Any) -> None:
@@ -130,15 +154,12 @@ def write_json(path: Path, value: Any) -> None:
 
 
 def open_hdf5(path: Path, mode: str = "r", **options: Any) -> h5py.File:
-    """As `h5py.File`, but also on a file system without locks, such as some mounts of NFS and Lustre."""
+    """As `h5py.File`, but without locks, which some mounts of NFS and Lustre lack. No file is changed in place."""
     try:
-        return h5py.File(path, mode, **options)
-    except OSError as error:
-        is_open_without_lock = "locking flag" in str(error)  # in this process
-        if error.errno not in NO_LOCKS and not is_open_without_lock:
-            refuse_pointer(path)
-            raise
-    return h5py.File(path, mode, locking=False, **options)
+        return h5py.File(path, mode, locking=False, **options)
+    except OSError:
+        refuse_pointer(path)
+        raise
 
 
 def write_arrays(path: Path, arrays: dict[str, np.ndarray]) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import math
 import multiprocessing
 import os
 import platform
@@ -15,30 +14,15 @@ from pathlib import Path
 from typing import Any
 
 CPU_INFO = Path("/proc/cpuinfo")
-CGROUPS, OWN_CGROUPS = Path("/sys/fs/cgroup"), Path("/proc/self/cgroup")
 PR_SET_PDEATHSIG = 1
 M_TRIM_THRESHOLD, M_MMAP_MAX = -1, -4
 
 
-def cpu_quota() -> float:
-    """The cores' worth of time that this process's control groups allow, as docker run --cpus sets it; or infinity."""
-    cores = math.inf
-    for line in OWN_CGROUPS.read_text().splitlines() if OWN_CGROUPS.exists() else []:
-        _, controllers, group = line.split(":", 2)  # version 2 names no controllers
-        files = ["cpu.cfs_quota_us", "cpu.cfs_period_us"] if controllers else ["cpu.max"]
-        own = Path(group.lstrip("/"))
-        for folder in (own, *own.parents):  # a container may see its own group as the root
-            with contextlib.suppress(OSError, ValueError):  # no limit: no file, or "max"
-                text = " ".join((CGROUPS / controllers / folder / name).read_text() for name in files)
-                quota, period = map(int, text.split())
-                cores = min(cores, quota / period) if quota > 0 else cores
-    return cores
-
-
 def cpu_count() -> int:
     """The cores that this process may use, which under Slurm or in a container are fewer than the machine's."""
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    return math.ceil(min(cores, cpu_quota()))
+    import joblib  # only here: no worker needs it
+
+    return joblib.cpu_count()
 
 
 def core_minutes() -> float:
