@@ -23,6 +23,7 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from common import evaluation, pictures
+from common.arguments import validate_args
 from common.cli import UserError
 from common.command import parse_command
 from common.data import Batch, normalise, open_split, random_rows, shuffled
@@ -320,6 +321,7 @@ def report_overruled_epochs(args: Args, default: Args) -> None:
 
 
 def main(args: Args) -> None:
+    validate_args(args)
     device = get_device(args.device)
     train_set, test_set = open_split(args, "train", FIELDS), open_split(args, "test", FIELDS)
     default = defaults(args.env, args.quick)

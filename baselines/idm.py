@@ -22,7 +22,6 @@ from baselines import arguments, skeleton
 from baselines.supervised import Policy, fit, labelled_batches, open_labelled
 from common import evaluation, pictures
 from common.arguments import given_fields
-from common.cli import UserError
 from common.command import parse_command
 from common.data import Batch, Dataset, normalise, shuffled
 from common.device import get_device
@@ -133,10 +132,6 @@ def relabel(idm: InverseDynamics, train_set: Dataset, labelled: np.ndarray, devi
 
 
 def main(args: Args, default: Args | None = None) -> None:
-    if args.idm_size is not None and (args.idm_size < 8 or args.idm_size % 8):
-        raise UserError(f"--idm-size {args.idm_size}: must be a positive multiple of 8")
-    if args.idm_shift < 0:
-        raise UserError(f"--idm-shift {args.idm_shift}: must be at least 0")
     device = get_device(args.device)
     network = MaskedInverseDynamics if args.input_mask else InverseDynamics
     train_set, test_set = open_labelled(args, network.fields)

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-import tyro
 import yaml
 from checkout import ROOT
 from research import FAST, TINY, python, result
@@ -18,6 +17,7 @@ from research import FAST, TINY, python, result
 import export_latents
 import make_dataset
 import masklam
+from common import arguments
 from common.cli import UserError, write_arrays
 
 pytestmark = pytest.mark.slow
@@ -26,11 +26,11 @@ pytestmark = pytest.mark.slow
 def parsed(command, monkeypatch):
     """The arguments with which a script would run."""
 
-    def stop(*args, parse=tyro.cli, **kwargs):
-        raise StopIteration(parse(*args, **kwargs))
+    def stop(args):
+        raise StopIteration(args)
 
     with monkeypatch.context() as patch, pytest.raises(StopIteration) as stopped:
-        patch.setattr(tyro, "cli", stop)
+        patch.setattr(arguments, "configure_process", stop)
         python(command)
     return stopped.value.value
 
@@ -41,12 +41,10 @@ def parsed(command, monkeypatch):
         ("masklam.py", "--loss_mask=False --laptop=True --quick=False", "--no-loss-mask --laptop"),
         ("masklam.py", "--loss-mask false --quick True --variant=False", "--no-loss-mask --quick --variant False"),
         ("lapo.py", "--laptop --laptop=0", "--no-laptop"),
-        *((f"{name}.py", "--quick=True", "--quick") for name in ("laof", "laom_labels", "lapo_slots", "linear_lam")),
         ("baselines/idm.py", "--laptop=true --crop=false", "--laptop --no-crop"),
         ("keypoint_policy.py", "--actions=true --align=False", "--actions true --no-align"),
         ("make_dataset.py", "--laptop=True", "--laptop"),
         ("make_masks.py", "--distill=True", "--distill"),
-        ("label_actions.py", "--align=False", "--no-align"),
         ("import_data.py videos a --name b", "--add=True", "--add"),
         ("evaluate.py run", "--capture_video=True", "--capture-video"),
     ],

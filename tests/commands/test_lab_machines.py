@@ -16,18 +16,17 @@ import h5py
 import numpy as np
 import pytest
 import torch
-import tyro
 from checkout import ROOT
 from PIL import Image
 
 import evaluate
 import make_dataset
 import masklam
-from common import cli, evaluation, media
-from common.arguments import with_home
+from common import evaluation, media
+from common.arguments import given_fields, parse_flags, with_home
 from common.cli import UserError
+from common.command import parse_command
 from common.data import Dataset, open_arrays
-from common.missing_data import env_and_presets
 from common.sim import distractors
 from common.tasks import TASKS
 from common.video import write_h264
@@ -44,15 +43,13 @@ needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 
 def make_data(flags=""):
     words = f"{DATA} {flags}".split()
-    default = make_dataset.defaults(*env_and_presets(words, "cheetah-run"))
     make_dataset.make_player.cache_clear()
     distractors.load_clips.cache_clear()
-    make_dataset.main(tyro.cli(make_dataset.Args, default=default, args=words))
+    make_dataset.main(parse_command(make_dataset.defaults, words, None)[0], given_fields(words))
 
 
 def train(flags=""):
-    default = masklam.defaults("cheetah-run", quick=False, laptop=True)
-    masklam.main(tyro.cli(masklam.Args, default=default, args=f"{TRAIN} {flags}".split()))
+    masklam.main(*parse_command(masklam.defaults, f"{TRAIN} {flags}".split(), None))
 
 
 def write_clips(*names, frames=2):
@@ -125,7 +122,7 @@ def test_a_program_that_renders_itself_can_train_afterwards():
 # --- clips ---
 
 
-def test_the_presets_number_of_clips_is_a_limit_and_a_given_one_a_demand(monkeypatch, capsys):
+def test_the_presets_number_of_clips_is_a_limit_and_a_given_one_a_demand(capsys):
     for split, count in (("train", 60), ("val", 30)):  # as in DAVIS 2017
         names = [f"{split}{number:02d}" for number in range(count)]
         Path("DAVIS/ImageSets/2017").mkdir(parents=True, exist_ok=True)
@@ -137,7 +134,6 @@ def test_the_presets_number_of_clips_is_a_limit_and_a_given_one_a_demand(monkeyp
     assert "The test split gets all its 30 clips" in capsys.readouterr().out
     test_set = Dataset("data", "cheetah-run", "test")
     assert len(test_set.meta["clips"]["train"]) == 32 and len(rollout_clips(test_set)) == 30
-    monkeypatch.setattr(sys, "argv", ["make_dataset.py", "--num-videos", "32"])
     with pytest.raises(UserError, match="has 30 clips for the test split"):
         make_data("--backgrounds davis --davis-dir DAVIS --num-videos 32 --data-dir other")
 
@@ -201,16 +197,8 @@ def test_long_clips_are_kept_on_disk_with_the_same_pixels(limit, is_mapped, monk
 
 def test_a_tilde_is_the_home_folder(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
-    monkeypatch.setattr(sys, "argv", ["script.py", "--backgrounds=~/clips", "~/run", "--variant=a~", "--box", "-1"])
-    monkeypatch.setattr(sys, "ps1", "", raising=False)  # so that the test's process keeps its handlers
-    cli.start_script()
-    assert sys.argv[1:] == [
-        f"--backgrounds={tmp_path}/home/clips",
-        f"{tmp_path}/home/run",
-        "--variant=a~",
-        "--box",
-        "-1",
-    ]
+    args = parse_flags(evaluate.Args, ["--backgrounds=~/clips", "~/run"], None)
+    assert (args.backgrounds, args.run) == (f"{tmp_path}/home/clips", tmp_path / "home/run")
     make_data("--num-videos 1 --data-dir=~/data")
     assert Dataset("~/data", "cheetah-run", "test").folder.is_relative_to(tmp_path / "home") and not Path("~").exists()
 

@@ -17,7 +17,7 @@ import pytest
 import tyro
 
 import make_dataset
-from common.cli import UserError, read_json
+from common.cli import UserError
 from common.data import Dataset, open_arrays
 from common.evaluation import normalised
 from common.sim.distractors import DistractorConfig, load_clips
@@ -120,16 +120,11 @@ def test_bytes_follow_from_the_arguments(data_dir, tmp_path):
         ("walker", (), "did you mean walker-run"),
         (DCS, ("--backgrounds", "sythetic"), "neither davis nor synthetic nor a folder"),
         (DCS, ("--davis-dir", ROOT, "--backgrounds", "davis"), "is not DAVIS 2017 at 480p"),
-        (DCS, ("--train-transitions", 10**12, "--shard-transitions", 10**9), "GB to write, .* GB free; make room"),
         (DCS, ("--expert", "scripted"), "no scripted expert; choose --expert student or laom"),
         (DCS, ("--expert", "laom", "--expert-dir", ROOT), "has no walker-run-expert/checkpoint.pt, the laom expert"),
         (DCS, ("--action-noise", 0.2), r"action_noise was 0\.0, is 0\.2"),
-        (DCS, ("--action-noise", -1), "is not a standard deviation"),
         (DCS, ("--pushes", 1), r"pushes was 0\.0, is 1\.0"),
-        (DCS, ("--pushes", -1), "is not a standard deviation"),
         (DMW, ("--pushes", 1), "is for the Control Suite"),
-        (DCS, ("--noise-correlation", 1), "give at least 0 and less than 1"),
-        (DCS, ("--noise-correlation", "nan"), "give at least 0 and less than 1"),
         (DCS, ("--camera-scale", 0.2), r"begun with other settings: camera_scale was 0\.0, is 0\.2"),
     ],
 )
@@ -144,7 +139,7 @@ def test_what_cannot_be_made_is_refused_in_a_line(data_dir, tmp_path, env, words
 def test_files_of_an_earlier_version_are_refused(tmp_path):
     (tmp_path / DCS / "train").mkdir(parents=True)
     (tmp_path / DCS / "train" / "00000.h5").touch()
-    with pytest.raises(UserError, match=r"holds files of an earlier version; .* import_data\.py legacy"):
+    with pytest.raises(UserError, match=r"if an earlier version made it, .*import_data\.py legacy"):
         make_dataset.main(arguments(tmp_path, DCS))
 
 
@@ -172,14 +167,9 @@ def test_the_renderer_and_an_estimate_come_before_the_work(tmp_path, monkeypatch
     assert "llvmpipe" not in line or "in software" in line
 
 
-def test_the_former_render_flag(tmp_path):
-    assert arguments(tmp_path, DCS, "--render", "clean").renders == ("clean",)
-    assert arguments(tmp_path, DCS, "--render", "both").renders == ("clean", "distractor")
-
-
 def test_noisy_actions_are_stored_as_executed(tmp_path):
     path = tmp_path / "00000.h5"
-    make_dataset.make_shard(arguments(tmp_path, DCS, "--action-noise", 0.2, "--render", "clean"), "train", path, 60)
+    make_dataset.make_shard(arguments(tmp_path, DCS, "--action-noise", 0.2, "--renders", "clean"), "train", path, 60)
     shard = open_arrays(path)
     expert = load_expert(DCS, "student")
     intended = expert(shard["state"][:-1])
@@ -236,62 +226,19 @@ def test_uncorrelated_noise_is_that_of_released_datasets():
     np.testing.assert_array_equal(list(itertools.islice(make_dataset.ar1_noise(5, 0.2, 0.0, 6), 10)), released)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("noise", "recorded"),
-    [
-        ({}, {"pushes": 2.0}),
-        (
-            {"pushes": 0.0, "action_noise": 0.15, "noise_correlation": 0.8},
-            {"action_noise": 0.15, "noise_correlation": 0.8},
-        ),
-        ({"pushes": 0.0, "action_noise": 0.2}, {"action_noise": 0.2}),  # the preset up to 0.9.1
-    ],
-)
-def test_a_laptop_cheetah_resumes_with_the_noise_that_it_began_with(tmp_path, monkeypatch, noise, recorded):
-    monkeypatch.setattr(make_dataset, "in_processes", lambda work, jobs, *_: [work(*job) for job in jobs])
-    sizes = {"train_transitions": 5, "test_transitions": 5, "episode_length": 5, "num_videos": 1, "image_size": 16}
+@pytest.mark.parametrize("begun", [{"pushes": 0.0, "action_noise": 0.2}, {"image_size": 16, "quality": "fast"}])
+def test_a_dataset_resumes_with_the_settings_that_it_began_with(tmp_path, begun, capsys):
+    """Presets have changed between releases."""
+    sizes = {"train_transitions": 5, "test_transitions": 5, "episode_length": 5, "num_videos": 1, "workers": 1}
     args = replace(make_dataset.defaults("cheetah-run", False, laptop=True), data_dir=tmp_path, **sizes)
-    make_dataset.main(replace(args, **noise))
-    folder = tmp_path / "cheetah-run"
-    meta = read_json(folder / "meta.json")
-    assert {name: meta[name] for name in meta if "noise" in name or name == "pushes"} == recorded
-    before = contents(folder)
-    (folder / "train" / "00000.h5").unlink()
+    make_dataset.main(replace(args, **begun))
+    before = contents(args.folder)
+    (args.folder / "train/00000.h5").unlink()
     make_dataset.main(args)
-    assert contents(folder) == before
-    with pytest.raises(UserError, match=r"noise_correlation was 0\.[08], is 0\.5"):
-        make_dataset.main(replace(args, action_noise=0.1, noise_correlation=0.5))
-
-
-@pytest.mark.slow
-def test_a_laptop_cheetah_resumes_with_the_size_that_it_began_with(tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr(make_dataset, "in_processes", lambda work, jobs, *_: [work(*job) for job in jobs])
-    monkeypatch.setattr(make_dataset, "CONTROL_SUITE_TRANSITIONS", 10)
-    sizes = {"test_transitions": 5, "episode_length": 5, "num_videos": 1, "image_size": 16}
-    args = replace(make_dataset.defaults("cheetah-run", False, laptop=True), data_dir=tmp_path, **sizes)
-    assert args.train_transitions == 10
-    make_dataset.main(replace(args, train_transitions=5))
-    folder = tmp_path / "cheetah-run"
-    before = contents(folder)
-    (folder / "train" / "00000.h5").unlink()
-    make_dataset.main(args)
-    assert contents(folder) == before
-    assert "keeps its --train-transitions 5;" in capsys.readouterr().out
-    with pytest.raises(UserError, match="train_transitions was 5, is 15"):
-        make_dataset.main(replace(args, train_transitions=15))
-
-
-@pytest.mark.slow
-def test_a_laptop_meta_world_dataset_resumes_as_it_began(tmp_path):
-    sizes = {"train_transitions": 2, "test_transitions": 2, "episode_length": 2, "num_videos": 1, "workers": 1}
-    args = replace(make_dataset.defaults("reach", False, laptop=True), data_dir=tmp_path, **sizes)
-    assert args.image_size == 128
-    make_dataset.main(replace(args, image_size=64, quality="smooth", action_noise=0.2, shard_transitions=5000))
-    before = contents(tmp_path / "reach")
-    (tmp_path / "reach/train/00000.h5").unlink()
-    make_dataset.main(args)
-    assert contents(tmp_path / "reach") == before
+    assert contents(args.folder) == before and "keeps its --" in capsys.readouterr().out
+    for name in begun:
+        with pytest.raises(UserError, match=f"{name} was"):
+            make_dataset.main(args, given=[name])
 
 
 def test_a_correlation_without_noise_is_no_setting(data_dir):

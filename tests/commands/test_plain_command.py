@@ -18,16 +18,15 @@ import gpu_memory
 import pooch
 import pytest
 import torch
-import tyro
 from checkout import ROOT
 from PIL import Image
 
 import make_dataset
 import make_masks
 import masklam
-from common import cli, missing_data, pictures
+from common import arguments, cli, missing_data, pictures
 from common.cli import UserError, read_json
-from lamtools.experiments.runs import read_runs
+from common.command import parse_command
 from lamtools.segmentation.student import Student, save_student
 
 pytestmark = pytest.mark.slow
@@ -42,11 +41,11 @@ GPU = f"python masklam.py {TINY} --device meta --compile --mask-source sam"
 
 
 def run(command, sizes=""):
-    """Runs a command line in this process. Datasets are small, and `sizes` changes them further."""
+    """Runs a command line in this process. Datasets are small, with the flags `sizes` too, unless it is None."""
     _, script, *words = shlex.split(command)
     if script == "-m":
         script = f"{words.pop(0)}.py"
-    if script.endswith("make_dataset.py"):
+    if script.endswith("make_dataset.py") and sizes is not None:
         words += f"{SMALL} {sizes}".split()
     argv = [script if Path(script).exists() else str(ROOT / script), *words]
     gc.collect()  # an interrupted run's lock
@@ -55,10 +54,17 @@ def run(command, sizes=""):
 
 
 def parsed(command):
-    """The defaults that a script chooses for a command line."""
-    with mock.patch.object(tyro, "cli", side_effect=InterruptedError) as parse, pytest.raises(InterruptedError):
-        run(command)
-    return parse.call_args.kwargs["default"]
+    """The arguments with which a script would run."""
+    with mock.patch.object(arguments, "configure_process", side_effect=InterruptedError) as configure:
+        with pytest.raises(InterruptedError):
+            run(command, sizes=None)
+    return configure.call_args.args[0]
+
+
+def choice(command):
+    """The preset that a method script takes, and its --data-dir."""
+    args = parsed(command)
+    return "laptop" if args.laptop else "quick" if args.quick else None, str(args.data_dir)
 
 
 def proposed(message):
@@ -88,8 +94,8 @@ def workspace(tmp_path, monkeypatch):
             return False
         return True
 
-    monkeypatch.setattr(missing_data, "call", call)
-    monkeypatch.setattr(cli, "end_on_interrupt", lambda: None)
+    monkeypatch.setattr(missing_data, "run_script", call)
+    monkeypatch.setattr(arguments, "end_on_interrupt", lambda: None)
     monkeypatch.setattr(cli, "in_processes", lambda work, jobs, *_: [work(*job) for job in jobs])
     monkeypatch.setattr(pooch, "HTTPDownloader", mock.Mock(side_effect=OSError("no network")))
     for name in ("frame_rows", "curves", "contact_sheet"):
@@ -117,19 +123,35 @@ def test_without_a_gpu_it_says_so_first_and_resumes_after_each_step(capsys):
             run(command)
         assert re.match("Without a GPU .* days, so this runs --laptop\n", capsys.readouterr().out)
     run(command)
-    (row,) = read_runs(Path("runs")).itertuples()
-    assert "laptop" in row.notes and row.folder.parent.name.startswith("laptop_")
+    (folder,) = Path("runs").glob("masklam/cheetah-run/laptop_*/seed1")
     for same in (command, f"{command} --laptop"):
         run(same)
-        assert f"{row.folder} is finished" in capsys.readouterr().out
+        assert f"{folder} is finished" in capsys.readouterr().out
     assert parsed("python baselines/bc.py --device cpu").laptop
     assert not parsed("python make_dataset.py").laptop
 
 
-def test_a_program_with_the_papers_arguments_starts_nothing_on_a_cpu():
-    with pytest.raises(UserError, match="no dataset"):
+def test_the_papers_arguments_on_a_cpu_get_a_warning_before_any_work(capsys):
+    with mock.patch.object(missing_data, "run_script", side_effect=InterruptedError), pytest.raises(InterruptedError):
         masklam.main(masklam.Args(device="cpu"))
-    assert not Path("data").exists()
+    assert capsys.readouterr().out.startswith("warning: without a GPU the paper's networks take days")
+
+
+@pytest.mark.parametrize("script", ["masklam.py", "baselines/bc.py"])
+def test_on_a_cpu_a_laptop_dataset_selects_its_preset_wherever_it_lies(script):
+    cli.write_json(Path("copied/push/meta.json"), {"laptop": True})
+    command = f"python {script} --env push --data-dir copied"
+    assert choice(f"{command} --device cpu") == ("laptop", "copied")
+    assert choice(f"{command} --device cpu --no-laptop") == (None, "copied")
+    with fake_gpu.cards(80):
+        assert choice(f"{command} --device cuda") == (None, "copied")
+
+
+def test_parsing_leaves_the_command_line_as_it_is():
+    cli.write_json(DATA / "meta.json", {"quick": True})
+    words, before = ["--laptop=True"], (sys.argv.copy(), sys.orig_argv.copy())
+    assert parse_command(masklam.defaults, words, None, masklam.GPU_GIB)[0].data_dir == Path("data/laptop")
+    assert words == ["--laptop=True"] and (sys.argv, sys.orig_argv) == before
 
 
 @pytest.mark.parametrize("env", ["cheetah-run", "push"])
@@ -173,8 +195,7 @@ def test_with_a_gpu_it_makes_the_starter_and_trains_the_papers_networks(losses, 
     assert re.search(r"GB.*minutes.*paper's 9,000,000.*Rendering", cost, re.S)
     run(command)
     assert [(loss.device, loss.dtype) for loss in losses] == [(fake_gpu.CUDA, torch.float32)] * 3
-    (row,) = read_runs(Path("runs")).itertuples()
-    assert "starter" in row.notes and row.folder.parent.name.startswith("starter_")
+    assert any(Path("runs").glob("masklam/cheetah-run/starter_*/seed1"))
     result = only_result()
     assert result["distilled"] and "policy-30" in result and not result["args"]["laptop"]
     assert missing_data.preset_of(DATA) == "starter" and read_json(DATA / "meta.json")["backgrounds"] == "davis"
@@ -183,7 +204,7 @@ def test_with_a_gpu_it_makes_the_starter_and_trains_the_papers_networks(losses, 
 
     run(f"{CPU} --laptop --stages lam")
     assert missing_data.preset_of(Path("data/laptop/cheetah-run")) == "laptop"
-    assert "--data-dir data/laptop" in only_result(next(Path("runs").rglob("laptop_*")))["stages"]["lam"]["command"]
+    assert only_result(next(Path("runs").rglob("laptop_*")))["args"]["data_dir"] == "data/laptop"
 
     with pytest.raises(UserError, match=r"another preset \(--starter\)") as error:
         run("python make_dataset.py")
@@ -203,15 +224,16 @@ def test_without_davis_one_line_gives_a_way_on(capsys):
     assert only_result()["distilled"]
 
 
-@pytest.mark.parametrize(("first", "flags"), [("quick", "--laptop"), ("laptop", ""), ("starter", "--quick")])
+@pytest.mark.parametrize(("first", "flags"), [("quick", "--laptop"), ("laptop", "--no-laptop"), ("starter", "--quick")])
 def test_a_run_on_another_presets_data_works_as_before_and_says_so_first(first, flags, capsys):
     run(f"python make_dataset.py --{first} --backgrounds synthetic --data-dir mine")
     capsys.readouterr()
-    run(f"{CPU} --stages lam --data_dir=mine {flags}")
+    command = f"{CPU} --stages lam --data_dir=mine {flags}"
+    run(command)
     line = capsys.readouterr().out.splitlines()[0]
     assert line.startswith(f"warning: mine/cheetah-run is the dataset of --{first}.")
     assert only_result()["args"]["laptop"] == (flags == "--laptop")
-    run(proposed(line))
+    run(f"{command.replace('--no-laptop', '')} {proposed(line)}")
     assert "is the dataset of" not in capsys.readouterr().out
     assert len(list(Path("runs").rglob("lam.pt"))) == 2
 
@@ -220,7 +242,7 @@ def test_a_run_on_another_presets_data_works_as_before_and_says_so_first(first, 
     ("first", "flags", "cause"),
     [
         ("quick", "--laptop --mask-source sam", "not 30 to label"),
-        ("laptop", "", "not 30 to label.*or add --laptop"),
+        ("laptop", "--no-laptop", "not 30 to label.*or add --laptop"),
         ("laptop", "--laptop --no-distractors", "no clean frames"),
     ],
 )
@@ -229,7 +251,7 @@ def test_data_that_cannot_serve_is_refused_with_a_command_that_works(first, flag
     with pytest.raises(UserError, match=f"is the dataset of --{first}: .*{cause}") as error:
         run(f"{CPU} --no-policy-mask --data-dir data {flags}")
     assert not Path("runs").exists()
-    run(proposed(error.value))
+    run(f"{CPU} --no-policy-mask {flags.replace('--no-laptop', '')} {proposed(error.value)}")
     assert "policy-30" in only_result()
 
 
@@ -268,19 +290,6 @@ def test_a_small_gpu_stays_with_the_preset_of_the_dataset_that_it_began():
         assert not parsed("python masklam.py --device cuda").laptop
 
 
-def choice(command):
-    """The preset that a method script takes, and its dataset."""
-    seen = []
-
-    def note(args, script):
-        seen.append(args)
-        raise InterruptedError
-
-    with mock.patch.object(missing_data, "make_missing_data", note), pytest.raises(InterruptedError):
-        run(command)
-    return "laptop" if seen[0].laptop else "quick" if seen[0].quick else None, str(seen[0].data_dir)
-
-
 def stored_run(folder, **settings):
     cli.write_json(Path(folder, "args.json"), settings)
     Path(folder, "lam.pt").touch()
@@ -302,7 +311,7 @@ def test_runs_stay_with_another_presets_dataset_if_they_began_on_it_or_chose_it(
     cli.write_json(DATA / "meta.json", {"quick": True})
     assert choice("python masklam.py --device cpu") == ("laptop", "data/laptop")
     assert choice("python masklam.py --device cpu --laptop --data-dir data") == ("laptop", "data")
-    assert not parsed("python baselines/bc.py --device cpu").laptop  # it makes no dataset
+    assert choice("python baselines/bc.py --device cpu") == ("laptop", "data/laptop")
     stored_run("runs/masklam/cheetah-run/laptop/seed1", laptop=True, **{"data.quick": True})
     assert choice("python masklam.py --device cpu --laptop") == ("laptop", "data")
 
@@ -343,16 +352,11 @@ def begin(command, capsys):
             )
         return Path(data_dir, DATA.name)
 
-    def write_settings(args):  # in place of the first call of its main
-        meta = args.data_dir / args.env / "meta.json"
-        if meta.exists():
-            make_dataset.require_same_flags(args)
-        cli.write_json(meta, make_dataset.settings_of(args) | {"shards": {"train": 1}})
-        raise InterruptedError(meta.parent)
-
-    with mock.patch("common.arguments.validate_args", write_settings), pytest.raises(InterruptedError) as stop:
-        run(command)
-    return stop.value.args[0]
+    args = parsed(command)
+    if (args.folder / "meta.json").exists():
+        make_dataset.require_same_flags(args)
+    cli.write_json(args.folder / "meta.json", make_dataset.settings_of(args) | {"shards": {"train": 1}})
+    return args.folder
 
 
 @pytest.mark.parametrize("first", range(len(MANUAL)))
@@ -380,8 +384,8 @@ def test_a_full_gpu_ends_a_run_with_one_line(data_dir, capsys):
     command = [sys.executable, "mine.py", *CPU.split()[2:], "--env", "planted", "--data-dir", data_dir]
     ended = subprocess.run(command, env=os.environ | {"PYTHONPATH": str(ROOT)}, capture_output=True, text=True)
     assert ended.returncode == 1 and "Traceback" not in ended.stderr
-    assert re.match("mine.py: the GPU ran out of memory; halve --batch-size.*--laptop", ended.stderr.splitlines()[-1])
-    cli.report_error(RuntimeError, RuntimeError("another cause"), None)
+    assert re.match("The GPU ran out of memory; halve --batch-size.*--laptop", ended.stderr.splitlines()[-1])
+    arguments.report_error(masklam.Args(), RuntimeError, RuntimeError("another cause"), None)
     assert "RuntimeError: another cause" in capsys.readouterr().err
 
 
@@ -415,8 +419,7 @@ def test_software_renders_a_cheaper_starter_which_resumes_anywhere(renderer, fla
     assert read_json(DATA / "meta.json")["quality"] == quality and shard.read_bytes() == before
 
 
-def test_a_run_names_an_easier_dataset_and_ends_with_its_results_and_files(capsys):
-    run("python make_dataset.py --laptop --camera-scale 0 --color-scale 0")
+def test_a_run_ends_with_its_results_and_files(capsys):
     for _ in range(2):  # also when it is finished
         run(f"{CPU} --laptop --capture-video --eval-episodes 2 --variant x")
         output = capsys.readouterr().out
@@ -425,4 +428,3 @@ def test_a_run_names_an_easier_dataset_and_ends_with_its_results_and_files(capsy
         assert f"{result['trained']['nmse']:.3f}, against {result['untrained']['nmse']:.3f} untrained" in nmse
         assert re.fullmatch(r"Policy from 30 labels: return \d+ \(95% CI -?\d+ to \d+\)", score)
         assert "policy-30.mp4" in video and all(Path(line.split()[1]).is_file() for line in (video, metrics))
-        assert "has a fixed camera and colors" in output

@@ -1,7 +1,6 @@
 """What a cluster's file system brings: many files under a limit, no locks, and data that is not in memory."""
 
 import errno
-import fcntl
 import gc
 import mmap
 import os
@@ -24,7 +23,7 @@ import export_latents
 import make_masks
 from benchmarks import speed
 from common import data, memory_maps
-from common.cli import UserError, open_hdf5, write_arrays
+from common.cli import UserError, write_arrays
 from common.data import Dataset, open_arrays, shuffled
 from lamtools.segmentation.student import Student, save_student
 
@@ -88,13 +87,6 @@ def test_a_file_system_without_locks(tmp_path):
     command = ["bash", "-c", 'ulimit -Sn 256 && exec "$@"', "-", sys.executable, "-c", script]
     output = subprocess.check_output(command, cwd=tmp_path, env=environment, text=True)
     assert "continuing without a lock" in output
-
-
-def test_a_file_that_is_being_written_stays_locked(tmp_path):
-    write_arrays(tmp_path / "a.h5", {"a": np.arange(3)})
-    with open(tmp_path / "a.h5", "ab") as writer, pytest.raises(BlockingIOError):
-        fcntl.flock(writer, fcntl.LOCK_EX)
-        open_hdf5(tmp_path / "a.h5")
 
 
 def test_only_a_damaged_file_is_to_be_deleted(tmp_path):

@@ -6,12 +6,13 @@ from pathlib import Path
 
 import pytest
 import tiny_runs
-import tyro
 
 import make_dataset
 import make_masks
 from common import missing_data
-from common.cli import UserError, env_and_presets, read_json, write_json
+from common.arguments import given_fields
+from common.cli import UserError, read_json, write_json
+from common.command import parse_command
 from lamtools.segmentation.student import Student, save_student
 from lamtools.segmentation.weights import download
 
@@ -26,8 +27,7 @@ SMALL = (
 
 def render(*words):
     words = [*words, *SMALL]
-    default = make_dataset.defaults(*env_and_presets(words, DATA.name))
-    make_dataset.main(tyro.cli(make_dataset.Args, args=words, default=default))
+    make_dataset.main(parse_command(make_dataset.defaults, words, None)[0], given_fields(words))
 
 
 def train(*flags):
@@ -59,7 +59,7 @@ def calls(tmp_path, monkeypatch):
             return False
         return True
 
-    monkeypatch.setattr(missing_data, "call", call)
+    monkeypatch.setattr(missing_data, "run_script", call)
     return started
 
 
@@ -126,11 +126,10 @@ def test_a_refusal_is_short_and_its_command_resumes_the_dataset(tmp_path, monkey
     monkeypatch.chdir(tmp_path)
     render("--quick", "--backgrounds", "synthetic", "--seed", "3", "--renders", "distractor", "clean")
     with pytest.raises(UserError, match=cause) as error:
-        render(flags)
+        render(flags, "--data-dir", "data")
     assert len(str(error.value)) < 600
     words = shlex.split(re.search(r"`.*?(--env .*)`", str(error.value))[1])
-    default = make_dataset.defaults(*env_and_presets(words, DATA.name))
-    make_dataset.main(tyro.cli(make_dataset.Args, args=[*words, "--check"], default=default))
+    make_dataset.main(parse_command(make_dataset.defaults, [*words, "--check"], None)[0], given_fields(words))
 
 
 def test_the_real_scripts_and_sam(tmp_path, monkeypatch):
@@ -143,9 +142,9 @@ def test_the_real_scripts_and_sam(tmp_path, monkeypatch):
         "make_dataset.py": SMALL,
         "make_masks.py": "--label-episodes 2 --label-frames 1 --student-updates 20".split(),
     }
-    call = missing_data.call
+    call = missing_data.run_script
     monkeypatch.setattr(
-        missing_data, "call", lambda script, *rest, **more: call(script, *rest, *smaller[script], **more)
+        missing_data, "run_script", lambda script, *rest, **more: call(script, *rest, *smaller[script], **more)
     )
     train("--mask-source", "sam")
     assert read_json(next(Path("runs").rglob("result.json")))["distilled"]

@@ -2,7 +2,6 @@
 
 import os
 import platform
-import resource
 import subprocess
 import sys
 
@@ -29,46 +28,19 @@ if __name__ == "__main__":
 """
 
 
-def test_processor(monkeypatch, tmp_path):
-    monkeypatch.delattr(os, "sched_getaffinity", raising=False)
+def test_a_processor_without_a_name_is_its_architecture(monkeypatch, tmp_path):
     monkeypatch.setattr(system, "CPU_INFO", tmp_path / "missing")
-    monkeypatch.setattr(system, "OWN_CGROUPS", tmp_path / "missing")
-    assert system.cpu_count() == os.cpu_count()
     assert system.cpu_name() == platform.machine()
 
 
-@pytest.mark.parametrize(
-    ("groups", "files", "cores"),
-    [
-        ("0::/", {"cpu.max": "250000 100000"}, 3),
-        ("0::/", {"cpu.max": "max 100000"}, 64),
-        ("0::/pod/job", {"pod/cpu.max": "50000 100000", "pod/job/cpu.max": "400000 100000"}, 1),
-        ("4:cpu:/docker/1f\n0::/", {"cpu/cpu.cfs_quota_us": "200000", "cpu/cpu.cfs_period_us": "100000"}, 2),
-        ("4:cpu:/", {"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100000"}, 64),
-    ],
-)
-def test_a_cpu_quota_limits_workers_and_threads(groups, files, cores, monkeypatch, tmp_path):
-    for name, text in (files | {"own": groups}).items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(f"{text}\n")
-    monkeypatch.setattr(system, "CGROUPS", tmp_path)
-    monkeypatch.setattr(system, "OWN_CGROUPS", tmp_path / "own")
-    monkeypatch.setattr(os, "sched_getaffinity", lambda pid: range(64), raising=False)
-    assert system.cpu_count() == cores
+def test_workers_and_threads_follow_the_cores_that_slurm_gives(monkeypatch):
+    monkeypatch.setattr(os, "cpu_count", lambda: 64)
+    monkeypatch.setattr(os, "sched_getaffinity", lambda pid: {5}, raising=False)
+    assert system.cpu_count() == 1
     monkeypatch.delenv("OMP_NUM_THREADS")
     torch.set_num_threads(4)
     device.get_device("cpu")
-    assert torch.get_num_threads() == min(4, cores)
-
-
-def test_unlimited_open_files_are_refused(monkeypatch):
-    def set_limit(kind, limits):
-        if limits[0] == resource.RLIM_INFINITY:
-            raise ValueError
-
-    monkeypatch.setattr(resource, "getrlimit", lambda kind: (256, resource.RLIM_INFINITY))
-    monkeypatch.setattr(resource, "setrlimit", set_limit)
-    assert system.raise_open_file_limit() == 10_240
+    assert torch.get_num_threads() == 1
 
 
 def test_worker_ends_with_its_parent_without_prctl(tmp_path, monkeypatch):

@@ -99,7 +99,7 @@ def test_a_released_dataset_keeps_its_settings_unless_a_flag_asks_for_others(env
     write_json(tmp_path / env / "meta.json", former)
     args = replace(make_dataset.defaults(env, False, True), data_dir=tmp_path, check=True)
     assert (
-        make_dataset.settings_of(make_dataset.keep_begun(args))
+        make_dataset.settings_of(make_dataset.with_begun_settings(args, make_dataset.chosen_settings(args, ())))
         == former | {"pushes": 0}
         != make_dataset.settings_of(args)
     )
