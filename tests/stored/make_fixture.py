@@ -1,0 +1,269 @@
+"""Makes the archive of one stored format with the code of a clean checkout. README.md describes its content.
+
+PYTHONPATH=.:tests/helpers python tests/stored/make_fixture.py CHECKOUT
+"""
+
+import contextlib
+import importlib
+import json
+import os
+import runpy
+import shutil
+import subprocess
+import sys
+import tarfile
+import tempfile
+import zlib
+from pathlib import Path
+from unittest import mock
+
+import numpy as np
+from PIL import Image
+
+LEGACY = ("89433e0", "9e298c7")
+ORDER = (*LEGACY, "b38537d", "a532457", "6f4c371", "83420d9", "a304826", "49c9b9c", "09d9169")
+SIZE = 16
+DATASET = f"make_dataset --quick --image-size {SIZE} --episode-length 6 --train-transitions 18 --test-transitions 12"
+SHORT = "--data-dir data --device cpu --no-compile --eval-episodes 1 --eval-steps 6 --log-every 1 --policy-updates 2"
+BASELINE = f"{SHORT} --batch-size 4 --latent-dim 8 --num-labels 12 --policy-scale 1"
+METHOD = f"{BASELINE} --lam-updates 3 --decoder-updates 2"
+METHODS = {
+    "lapo": "--no-distractors",
+    "masklam": "--mask-source mine",
+    "laom_labels": "--head-dim 8 --lam-labels 12",
+    "laof": "--world-model-width 2 --raft-iterations 1 --raft-checkpoint raft.pth",
+    "lapo_slots": "--slots-updates 2 --slot-dim 8 --renderer-dim 8 --lam-dim 8 --lam-labels 12 --offset 2 "
+    "--dino-model test_vit --dino-weights random --dino-image-size 32",
+}
+PATTERN = np.random.default_rng(0).integers(-127, 128, 1021) / 64
+UNFINISHED = f"masklam --quick {METHOD} --probe-size 4 --mask-source mine --variant unfinished --checkpoint-minutes 0"
+
+
+def save(path, array):
+    Path(path).parent.mkdir(parents=True, exist_ok=True)
+    Image.fromarray(array).save(path) if path.endswith(".png") else np.save(path, array)
+
+
+def write_inputs():
+    """Masks for the simulated dataset, and recordings of a square that moves toward a goal."""
+    import planted
+
+    rng = np.random.default_rng(0)
+    for split, episodes in (("train", 3), ("test", 2)):
+        for episode, render in np.ndindex(episodes, 2):
+            masks = rng.random((7, SIZE, SIZE)) < 0.3
+            save(f"mine/{split}/{('clean', 'distractor')[render]}/{episode:05d}.npy", masks)
+    for clip in range(10):
+        with mock.patch.object(planted, "texture", lambda _, size: np.full((size, size, 3), 90, np.uint8)):
+            episode = planted.reaching_episode(rng, 32, 6)
+        for number, frame in enumerate(episode["video/observation"]):
+            save(f"clips/{clip}/{number}.png", frame)
+        save(f"actions/{clip}.npy", np.nan_to_num(episode["action"]) * (2, 30) + (5, 0))
+        save(f"masks/{clip}.npy", np.unpackbits(episode["video/mask"]).reshape(-1, 32, 32) > 0)
+
+
+def pack(commit):
+    def anonymous(member):
+        return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
+
+    def is_figure(path):
+        return path.suffix == ".png" and path.parts[0] in ("data", "runs")
+
+    shutil.rmtree("runs/keypoints", ignore_errors=True)
+    paths = [path for path in Path().rglob("*") if path.is_file() and path.suffix not in (".pyc", ".gif")]
+    paths = [path for path in paths if path.name != "raft.pth" and not is_figure(path)]
+    with tarfile.open(Path(__file__).with_name(f"{commit}.tar.xz"), "w:xz", preset=9) as archive:
+        for path in sorted(paths):
+            archive.add(path, filter=anonymous)
+
+
+# The rest runs with the checkout's code.
+
+
+def command(line):
+    sys.argv = line.split()
+    sys.orig_argv = ["python", "-m", *sys.argv]
+    print(f"$ {line}", flush=True)
+    runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
+
+
+def plant(name, tensor, scale):
+    """Fills a tensor from PATTERN, which makes it compress a thousandfold."""
+    values = np.resize(np.roll(PATTERN, zlib.crc32(name.encode())), tensor.numel()) * scale
+    tensor.detach().as_strided([tensor.numel()], [1]).copy_(tensor.new_tensor(values))  # in the order of its memory
+
+
+def planting_weights():
+    """Whenever a network is saved, its weights are first replaced in place, so the run goes on with the new ones."""
+    import torch
+
+    def save_planted(state, *args, torch_save=torch.save, **kwargs):
+        for name, tensor in state.get("model", {}).items():
+            if name.endswith("weight") and tensor.ndim > 1:
+                plant(name, tensor, 2 ** -np.ceil(np.log2(tensor[0].numel()) / 2))
+            elif name.endswith("bias"):
+                plant(name, tensor, 1 / 16)
+        for tensor in state.get("student", {}).values():  # it stays trained, since a policy sees only its masks
+            tensor.copy_(tensor.bfloat16())
+        for moments in (state.get("optimizer") or {}).get("state", {}).values():
+            plant("", moments["exp_avg"], 2**-10)
+            moments["exp_avg_sq"].fill_(2**-20)
+        torch_save(state, *args, **kwargs)
+
+    return mock.patch.object(torch, "save", save_planted)
+
+
+def take_shortcuts():
+    """No figures are drawn, and simulators run in this process."""
+    import gymnasium
+
+    def touch(path, *args, **kwargs):
+        path.touch()
+        return path
+
+    pictures = importlib.import_module("common.pictures")
+    for name in ("rows", "curves", "frame_rows", "contact_sheet"):
+        setattr(pictures, name, touch)
+    gymnasium.vector.AsyncVectorEnv = lambda makers, **_: gymnasium.vector.SyncVectorEnv(makers)
+
+
+def write_runs(since):
+    for script, flags in METHODS.items():
+        command(f"{script} --quick {METHOD} --probe-size 4 {flags} --variant paper")
+        if since("49c9b9c") or (since("83420d9") and script in ("lapo", "masklam")):
+            flags += " --slots-starts 2" * (script == "lapo_slots" and since("09d9169"))
+            flags += " --flow-transitions 4" * (script == "laof")
+            command(f"{script} --laptop {METHOD} --probe-size 4 --policy-batch-size 16 {flags} --variant laptop")
+    command(f"masklam --env robot --quick {METHOD} --probe-size 4 --num-labels 8 12 --variant paper")
+    if since("a532457"):
+        command(f"linear_lam --quick {METHOD} --probe-size 4 --offset 2 --grid-size 4 --variant paper")
+        command(f"baselines.bc --quick {BASELINE} --variant paper")
+        command(f"baselines.idm --quick {BASELINE} --idm-updates 2 --variant paper")
+    if since("6f4c371"):
+        command("label_actions --env robot --num-episodes 4" + " --code-updates 2" * since("a304826"))
+        command(f"keypoint_policy --env robot {SHORT} --keypoints-updates 3 --keypoints-pixels 16 --variant paper")
+    if since("09d9169"):
+        laptop = f"--laptop {METHOD} --probe-size 4 --policy-batch-size 16"
+        command(f"lapo --env robot {laptop} --no-warp --max-offset 1 --history 1 --clip-steps 1 --variant no-warp")
+        for flags in ("", "--keypoint-flow", "--part-motion", "--predict-mask 0.1 --latent-tanh --idm-mask"):
+            name = flags.partition(" ")[0].strip("-") or "laptop"
+            command(f"masklam --env robot {laptop} {flags} --variant {name}")
+        command(f"masklam --env robot --quick {METHOD} --probe-size 4 --fdm-reduction 2 --variant fdm-reduction")
+        command(f"baselines.bc --laptop {BASELINE} --policy-batch-size 16 --variant laptop")
+        command(f"baselines.idm --laptop {BASELINE} --policy-batch-size 16 --idm-updates 2 --variant laptop")
+        command("label_actions --env robot --num-episodes 4 --code pose --name pose")
+
+
+def dataset_arrays():
+    from common.data import Dataset
+
+    expected = {}
+    for folder in Path("data").glob("*/t[re]*/"):
+        dataset = Dataset(Path("data"), folder.parent.name, folder.name)
+        expected |= {f"{folder}:{name}": dataset.load(name) for name in dataset.shards[0] if name != "episode_start"}
+        expected[f"{folder}:episode_start"] = dataset.episode_start
+    return expected
+
+
+def outputs(folder):
+    """What the release computes with a run on the first test episode of its dataset."""
+    import torch
+
+    from common.data import Dataset, normalise
+
+    result = json.loads((folder / "result.json").read_text())
+    dataset = Dataset(Path("data"), result["args"]["env"], "test")
+    index = np.arange(7)[None]
+    frames = dataset.read("frames", index)[0].numpy()
+    packed = dataset.read("masks", index)[0]
+    masks = np.unpackbits(packed.numpy()).reshape(frames.shape[:3])
+    expected = {"frames": frames, "masks": masks}
+    places = [name for name in ("trained/inference", "common/inference") if Path(sys.path[0], f"{name}.py").exists()]
+    if Path(sys.path[0], "trained/control.py").exists():
+        expected["controls"] = np.array([*map(importlib.import_module("trained.control").Controller(folder), frames)])
+    if "trained" in result:
+        script, args, model, size = importlib.import_module("export_latents").load_run(folder, "cpu")
+        t = np.arange(6)[:, None]
+        window = np.hstack([t + np.arange(-2, 2), np.minimum(t + 2, 6) + np.arange(-2, 1)]).clip(0)
+        batch = {"frames": torch.from_numpy(frames)[window], "masks": packed[window]}
+        if places:
+            run = importlib.import_module(places[0].replace("/", ".")).TrainedRun(folder, "cpu")
+            expected |= {"z": run.latent_actions(frames, masks), "actions": run.actions(frames)}
+        else:  # the release has no TrainedRun
+            count = 7 if result["script"] == "lapo_slots" else 4
+            expected["z"] = script.encode(model, {name: rows[:, :count] for name, rows in batch.items()}, args).numpy()
+            policy = script.Encoder(9, args.policy_scale, size, args.latent_dim)
+            decoder = script.ActionDecoder(args.latent_dim, dataset.meta["action_dim"])
+            policy.load_state_dict(torch.load(folder / "policy.pt")["model"])
+            decoder.load_state_dict(torch.load(folder / "decoder-12.pt")["model"])
+            stacks = normalise(torch.from_numpy(frames)[(index.T + np.arange(-2, 1)).clip(0)])
+            expected["actions"] = decoder(policy(stacks.flatten(1, 2))).clamp(-1, 1).numpy()
+        if result["script"] in ("lapo", "masklam"):
+            inputs = script.model_inputs({name: rows[:, [0, 1, 2, 2]] for name, rows in batch.items()}, args)
+            predicted = model.predict(inputs, torch.from_numpy(expected["z"]))[:, :3]
+            expected["next_frames"] = (255 * (predicted + 0.5)).round().clamp(0, 255).byte().movedim(1, -1).numpy()
+    return {f"{folder}:{name}": array for name, array in expected.items()}
+
+
+def write_unfinished():
+    """A run that stopped at its first checkpoint. Returns its outputs after the release has resumed a copy of it."""
+    import torch
+
+    from common.run import Run
+
+    def save_and_stop(*args, save=Run.save):
+        save(*args)
+        raise KeyboardInterrupt
+
+    with planting_weights(), mock.patch.object(Run, "save", save_and_stop), contextlib.suppress(KeyboardInterrupt):
+        command(UNFINISHED)
+    folder = Path("runs/masklam/cheetah-run/unfinished/seed1")
+    shutil.copytree(folder, Path("resumed", *folder.parts[1:]))
+    command(f"{UNFINISHED} --runs-dir resumed")
+    with torch.no_grad():
+        z = outputs(Path("resumed", *folder.parts[1:]))[f"{Path('resumed', *folder.parts[1:])}:z"]
+    shutil.rmtree("resumed")
+    return {f"{folder}:z": z}
+
+
+def write_release(commit):
+    import torch
+
+    def since(other):
+        return commit not in ORDER or ORDER.index(commit) >= ORDER.index(other)
+
+    command(f"{DATASET} --workers 1 --backgrounds synthetic")
+    command("make_masks --import mine --name mine")
+    command("import_data videos clips --name robot --size 32 --fps 10 --actions actions --masks masks --workers 1")
+    with planting_weights():
+        write_runs(since)
+    expected = dataset_arrays()
+    with torch.no_grad():
+        for folder in sorted(Path("runs").glob("*/*/*/seed1")):
+            expected |= outputs(folder)
+    expected |= write_unfinished()
+    np.savez("expected.npz", **expected)
+
+
+def write_with_checkout(commit):
+    import torch
+    from torchvision.models.optical_flow import raft_small
+
+    take_shortcuts()
+    torch.manual_seed(0)
+    torch.save(raft_small().state_dict(), "raft.pth")
+    write_release(commit)
+
+
+def main(checkout):
+    commit = subprocess.check_output(["git", "-C", checkout, "rev-parse", "--short=7", "HEAD"], text=True).strip()
+    program = f"import runpy; runpy.run_path({__file__!r})['write_with_checkout']({commit!r})"
+    program = f"import sys; sys.path[0] = {str(checkout)!r}; {program}"
+    with contextlib.chdir(tempfile.mkdtemp()):
+        write_inputs()
+        subprocess.run([sys.executable, "-c", program], env=os.environ | {"PYTHONPATH": str(checkout)}, check=True)
+        pack(commit)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]).resolve())
