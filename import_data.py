@@ -16,12 +16,12 @@ it; `legacy` converts datasets and runs of earlier versions. See docs/videos.md.
 from __future__ import annotations
 
 import sys
-from collections.abc import Collection
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from common import locks
 from common.action_columns import Column
 from common.arguments import parse_flags, validate_args
 from common.cli import UserError, keep_settings, refuse_pointer
@@ -29,7 +29,7 @@ from common.tasks import TASKS
 from lamtools.importers.dataset import adding, content, identity, resume, write_dataset
 from lamtools.importers.files import left_out
 from lamtools.importers.readers import second_camera
-from lamtools.importers.readers.arrays import Arrays, Hdf5, read_arrays
+from lamtools.importers.readers.arrays import Arrays, read_arrays
 from lamtools.importers.readers.authors import (
     Authors,
     import_published,
@@ -43,7 +43,7 @@ from lamtools.migrate import legacy
 
 SHARD_BYTES = 250e6
 NOT_KEPT = ("data_dir", "workers", "strength", "add", "inherited")  # flags that meta.json leaves out
-Source = Videos | Lerobot | Arrays | Hdf5 | Authors | legacy.Legacy
+Source = Videos | Lerobot | Arrays | Authors | legacy.Legacy
 
 
 def read(args: Videos | Lerobot | Arrays, only_frames: bool = False) -> list[Recording]:
@@ -56,6 +56,8 @@ def read(args: Videos | Lerobot | Arrays, only_frames: bool = False) -> list[Rec
         args = replace(args, action="none", actions=None) if only_frames else args
         recordings = read_lerobot(args) if isinstance(args, Lerobot) else read_arrays(args)
     content.report_fit(recordings, args)
+    if not (args.data_dir / args.name / "meta.json").exists() or args.add:  # a begun import has passed this check
+        content.check_repeats(recordings, args)
     if not args.second_camera:
         return recordings
     seconds = read(replace(args, camera=args.second_camera, second_camera=None), only_frames=True)
@@ -67,11 +69,12 @@ def make(
     folder: Path,
     settings: dict[str, Any],
     fixed: list[Column] | None = None,
-    held: identity.Held | Collection[str] = (),
+    held: identity.Held | None = None,
+    time_step: float | None = None,
 ) -> None:
     """Imports recordings: plans all shards, and writes those that are missing.
 
-    fixed, held: the action columns of the dataset that they will be added to, and its recordings or their names.
+    fixed, held, time_step: the action columns, recordings and time step of the dataset that they will be added to.
     """
     with left_out.together():
         recordings = read(args)
@@ -80,19 +83,12 @@ def make(
                 refuse_pointer(path)
             chosen = f" in --episodes {args.episodes}" if args.episodes else ""
             raise UserError(f"{args.folder} has no readable episode{chosen}")
-    if isinstance(held, identity.Held):
+    if held:
         recordings = identity.without_held(recordings, held, args)
-    else:
-        recordings = [recording for recording in recordings if recording.name not in held]
     if not recordings:
         raise identity.NothingNewError(f"{args.data_dir / args.name} already holds these recordings of {args.folder}")
     recordings = identity.without_copies(recordings, args)
-    write_dataset(recordings, args, folder, {"folder": args.folder} | settings, SHARD_BYTES, fixed)
-
-
-def make_published(args: Authors, folder: Path, settings: dict[str, Any]) -> None:
-    """The same for the authors' data."""
-    import_published(args, folder, settings, SHARD_BYTES)
+    write_dataset(recordings, args, folder, {"folder": args.folder} | settings, SHARD_BYTES, fixed, time_step)
 
 
 def summarise(args: Settings | Authors, folder: Path) -> None:
@@ -109,12 +105,8 @@ def summarise(args: Settings | Authors, folder: Path) -> None:
         print(f"{data.folder}: {len(data.transitions):,} transitions in {len(data.episode_start) - 1:,} episodes")
 
 
-def main(args: Source) -> None:
-    validate_args(args)
-    if isinstance(args, legacy.Legacy):
-        legacy.convert(args)
-        return
-    folder = args.data_dir / args.name
+def write(args: Videos | Lerobot | Arrays | Authors, folder: Path) -> None:
+    """Begins, resumes or grows the dataset, or finds it finished."""
     meta = resume.read_meta(folder)
     if isinstance(args, Settings) and args.add:
         args = adding.with_settings_of(folder, meta, args)
@@ -124,11 +116,12 @@ def main(args: Source) -> None:
         if meta:
             keep_settings(folder / "meta.json", settings, resume.advice(folder))
         if not resume.is_complete(folder, meta):
-            make_published(args, folder, settings)
+            import_published(args, folder, settings, SHARD_BYTES)
     else:
         if args.name in TASKS:
             raise UserError(f"--name must not be a task's, as {args.name} is")
         args.check()
+        settings["reduce"] = args.reduce or "last"
         settings |= resume.describe_sources(settings, args.data_dir)
         if args.add:
             adding.add(folder, settings, partial(make, args), args.inherited)
@@ -136,7 +129,18 @@ def main(args: Source) -> None:
             make(args, folder, settings)
         elif not resume.is_complete(folder, meta):
             make(replace(args, **resume.former_settings(folder, meta)), folder, settings)
-    summarise(args, folder)
+
+
+def main(args: Source) -> None:
+    validate_args(args)
+    if isinstance(args, legacy.Legacy):
+        legacy.convert(args)
+        return
+    folder = args.data_dir / args.name
+    with locks.lock(args.data_dir / f".{args.name}.import.lock", wait=True):
+        resume.remove_partial_files(folder)
+        write(args, folder)
+        summarise(args, folder)
 
 
 if __name__ == "__main__":

@@ -8,15 +8,18 @@ from __future__ import annotations
 import contextlib
 import functools
 import heapq
+import itertools
 import math
 import re
+import zlib
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from decimal import Decimal
 from pathlib import Path
 
 import av
 import numpy as np
+from av.video.reformatter import VideoReformatter
 from PIL import Image, ImageOps, ImageSequence
 
 from common.cli import UserError, refuse_pointer
@@ -26,7 +29,9 @@ VIDEOS = {".mp4", ".avi", ".mov", ".mkv", ".webm", ".gif"}
 OTHER_IMAGES = {".tif", ".tiff", ".ppm", ".pgm"}  # next to IMAGES, these are usually depth maps
 OTHER_VIDEOS = {".m4v", ".mpg", ".mpeg", ".ts", ".mts", ".m2ts", ".flv", ".wmv", ".ogv", ".3gp"}  # for imports only
 MAX_REORDER = 16  # frames by which H.264 and HEVC may store a frame out of display order
+MAX_PIXELS = 8192 * 8192  # of a source's frame, twice those of 8K video
 SAME_TIME = 0.002  # seconds; files round the times of their frames, to milliseconds for example
+Moment = tuple[float, Callable[[], np.ndarray]]
 
 
 @contextlib.contextmanager
@@ -84,9 +89,16 @@ def clips(folder: Path) -> list[Path]:
 # --- pictures ---
 
 
+def check_resolution(height: int, width: int) -> None:
+    """Raises a ValueError, to which `naming` adds the file, before an oversized frame is decoded."""
+    if height * width > MAX_PIXELS:
+        raise ValueError(f"frames of {width} x {height} pixels exceed the limit of {MAX_PIXELS // 10**6} megapixels")
+
+
 def read_image(path: Path, deep: bool = False) -> np.ndarray:
     """uint8 (H, W, 3), upright as the camera noted it. deep: gray of more than 8 bits stays as it is, (H, W)."""
     with naming(path), Image.open(path) as file:
+        check_resolution(file.height, file.width)
         return as_rgb(ImageOps.exif_transpose(file), deep)
 
 
@@ -132,43 +144,43 @@ def tiled(top: np.ndarray, bottom: np.ndarray, size: int, how: str) -> np.ndarra
 # --- clips ---
 
 
-def frames(clip: Path, times: Iterable[float] | None = None) -> Iterator[np.ndarray]:
-    """Frames of a clip while it is decoded, uint8 (H, W, 3): all, or those at `times` in seconds."""
-    if times is None:
-        yield from (read() for _, read in decode(clip))
-        return
-    seconds = math.inf
+def frames(clip: Path) -> Iterator[np.ndarray]:
+    """All frames of a clip while it is decoded, uint8 (H, W, 3)."""
+    return (read() for _, read in decode(clip))
+
+
+def frames_at(clip: Path, times: np.ndarray, strict: bool = False, deep: bool = False) -> Iterator[np.ndarray]:
+    """The frames at ascending `times`. None comes twice, however close the times are. See `decode_video`."""
+    moments = decode(clip, times[0], strict, deep)
     for wanted in times:
-        if wanted < seconds - SAME_TIME:  # at the beginning, and where times go back
-            moments, seconds = decode(clip, start=wanted), -math.inf
-        while seconds < wanted - SAME_TIME:
-            seconds, read = next(moments, (math.inf, None))
-        if seconds > wanted + SAME_TIME:
-            raise UserError(f"{clip} has no frame at {wanted:.3f} seconds; copy it again, or save it as mp4")
+        seconds, read = next((moment for moment in moments if moment[0] > wanted - 1e-6), (math.inf, None))
+        if read is None or seconds > wanted + SAME_TIME:
+            raise UserError(f"{clip} has no intact frame at {wanted:.3f} seconds; copy it again, or save it as mp4")
         yield read()
 
 
-def decode(clip: Path, start: float = 0) -> Iterator[tuple[float, Callable[[], np.ndarray]]]:
-    """The time of each frame, and a function that makes its picture, to be called before the next one.
-
-    start: the time at which to begin, or somewhat earlier, where a video can be entered.
-    """
+def decode(clip: Path, start: float = 0, strict: bool = False, deep: bool = False) -> Iterator[Moment]:
+    """The time of each frame, and a function that makes its picture. A folder's images count a second each."""
     if clip.is_dir():
         for number, path in enumerate(image_files(clip)):
-            yield number, functools.partial(read_image, path)
+            yield number, functools.partial(read_image, path, deep)
     elif clip.suffix.lower() == ".gif":
         with naming(clip), Image.open(clip) as file:
+            check_resolution(file.height, file.width)
             seconds = 0.0
             for image in ImageSequence.Iterator(file):
                 yield seconds, functools.partial(np.asarray, image.convert("RGB"))
                 seconds += (image.info.get("duration") or 100) / 1000  # as browsers take one that has none
     else:
-        for seconds, frame in decode_video(clip, start):
-            yield seconds, functools.partial(upright, frame)
+        yield from decode_video(clip, start, strict, deep)
 
 
-def decode_video(path: Path, start: float) -> Iterator[tuple[float, av.VideoFrame]]:
-    """Times and frames in display order, from a keyframe before `start`."""
+def decode_video(path: Path, start: float, strict: bool, deep: bool) -> Iterator[Moment]:
+    """Frames in display order, from a keyframe before `start`.
+
+    strict: omit frames whose damage the decoder has concealed.
+    deep: gray of more than 8 bits comes as uint16 (H, W).
+    """
     with open_video(path) as (container, stream):
         # AVI stores no display times. With B-frames the decoder's order is right, but its times are permuted.
         window = MAX_REORDER if container.format.name == "avi" else 0
@@ -176,18 +188,45 @@ def decode_video(path: Path, start: float) -> Iterator[tuple[float, av.VideoFram
         margin = max(1, window / float(stream.average_rate or 1))
         if start > margin and container.format.name not in ("mpeg", "mpegts"):  # these have no index of keyframes
             container.seek(int((start - margin) / stream.time_base), stream=stream)
+        display = Display(pixel_aspect(stream), deep)
         times: list[float] = []
         waiting: deque[av.VideoFrame] = deque()
-        for frame in container.decode(stream):
-            heapq.heappush(times, frame.time)
-            waiting.append(frame)
-            if len(waiting) > window:
-                yield heapq.heappop(times), waiting.popleft()
-        yield from zip(sorted(times), waiting)
+        for frame in itertools.chain(container.decode(stream), [None]):
+            if frame is not None:
+                heapq.heappush(times, frame.time)
+                waiting.append(frame)
+            while len(waiting) > (0 if frame is None else window):
+                seconds, due = heapq.heappop(times), waiting.popleft()
+                if not (strict and due.is_corrupt):
+                    yield seconds, functools.partial(display.picture, due)
 
 
-def upright(frame: av.VideoFrame) -> np.ndarray:
-    return np.rot90(frame.to_ndarray(format="rgb24"), frame.rotation // 90)
+class Display:
+    """Converts a video's frames as a player shows them: with square pixels, rotated and mirrored."""
+
+    def __init__(self, aspect: float, deep: bool) -> None:
+        self.aspect = aspect
+        self.deep = deep
+        self.reformatter = VideoReformatter()  # setting one up takes longer than converting a small frame
+        self.matrix: np.ndarray | None = None  # read once: side data keeps its frame alive until garbage collection
+
+    def picture(self, frame: av.VideoFrame) -> np.ndarray:
+        if self.matrix is None:
+            stated = frame.side_data.get("DISPLAYMATRIX")
+            self.matrix = np.eye(2) if stated is None else np.frombuffer(bytes(stated), np.int32).reshape(3, 3)[:2, :2]
+        is_deep = self.deep and re.fullmatch(r"gray(9|1\d)[lb]e", frame.format.name)
+        width = round(frame.width * self.aspect)
+        pixels = self.reformatter.reformat(frame, width, format="gray16le" if is_deep else "rgb24").to_ndarray()
+        if abs(self.matrix[0, 1]) > abs(self.matrix[0, 0]):
+            pixels = pixels.swapaxes(0, 1)
+        x_sign, y_sign = np.where(np.take_along_axis(self.matrix, abs(self.matrix).argmax(0)[None], 0)[0] < 0, -1, 1)
+        return pixels[::y_sign, ::x_sign]
+
+
+def pixel_aspect(stream: av.VideoStream) -> float:
+    """The width of a pixel over its height. Scalers leave ratios such as 853:854, which count as square."""
+    ratio = float(stream.sample_aspect_ratio or 1)
+    return ratio if abs(ratio - 1) > 0.01 else 1.0
 
 
 @contextlib.contextmanager
@@ -196,8 +235,33 @@ def open_video(path: Path) -> Iterator[tuple[av.container.InputContainer, av.Vid
         stream = container.streams.best("video")
         if stream is None:
             raise ValueError("it holds no video")
+        check_resolution(stream.height, round(stream.width * max(pixel_aspect(stream), 1)))
         # Decoding would just end early. Only mp4, mov and avi say where their frames are.
         if any(entry.pos + entry.size > container.size for entry in stream.index_entries[-MAX_REORDER:]):
             raise ValueError("it is cut off")
         stream.thread_type, stream.codec_context.thread_count = "AUTO", 4  # not a thread per core in every process
         yield container, stream
+
+
+def frame_times(clip: Path) -> np.ndarray:
+    """When each frame is shown, float64 (N,) in seconds. A video is not decoded for this."""
+    if clip.is_dir() or clip.suffix.lower() == ".gif":
+        return np.array([seconds for seconds, _ in decode(clip)])
+    return frame_checksums(clip)[0]
+
+
+def frame_checksums(video: Path) -> tuple[np.ndarray, np.ndarray]:
+    """The `frame_times` of a video, and a checksum of each frame as it is stored, uint32 (N,)."""
+
+    def stamp_of(packet: av.Packet) -> tuple[float, int]:
+        if packet.pts is None or stream.time_base is None:
+            raise ValueError("its frames have no timestamps; convert it to mp4")
+        return float(packet.pts * stream.time_base), zlib.crc32(packet)
+
+    with open_video(video) as (container, stream):
+        packets = (packet for packet in container.demux(stream) if packet.size and not packet.is_discard)
+        stamps = np.fromiter(map(stamp_of, packets), [("time", np.float64), ("checksum", np.uint32)])
+        if not len(stamps):
+            raise ValueError("it has no frames")
+        stamps.sort()
+        return stamps["time"].copy(), stamps["checksum"].copy()

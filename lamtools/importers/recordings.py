@@ -1,34 +1,28 @@
-"""Recordings of any source, and how they become episodes with normalised actions."""
+"""The flags that all sources share, and the recordings that their readers return."""
 
 from __future__ import annotations
 
 import itertools
 import re
 import sys
-from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 from pathlib import Path
-from statistics import mode
 from typing import Annotated, Any, Literal
 
 import numpy as np
 import tyro
 
 from common import media
-from common.action_columns import Column, encode, to_meta
+from common.action_columns import Column
 from common.cli import UserError
 from common.system import cpu_count
-from lamtools.importers.actions import action_kinds, is_damaged
-from lamtools.importers.actions.choice import CHOOSE
 from lamtools.importers.actions.clock import Log
-from lamtools.importers.actions.merging import merge_actions, merge_in_time
-from lamtools.importers.files import left_out, video_index
+from lamtools.importers.files import left_out
 from lamtools.importers.masks import Masks
 
 SPLITS = ("train", "test")
-MAX_SIZE = 4096
+UNLISTED = "unlisted"  # the split of a recording that its source lists in neither
 Shift = Literal[-9, -8, -7, -6, -5, -4, -3, -2, -1, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9]
 
 
@@ -45,7 +39,7 @@ class Settings:
     second_camera: str | None = None
     """a camera beside --camera, whose view fills the lower half of each frame"""
     fps: float | None = None
-    """frames per second to take; of a folder of images, those that it has. None: every frame as it is stored"""
+    """frames per second to take; of a folder of images, those that it has. None: the lowest rate among them"""
     stride: int | None = None
     """keep every n-th frame; an alternative to --fps"""
     skip_frames: int | None = None
@@ -67,9 +61,9 @@ class Settings:
     action_shift: Annotated[Shift | None, tyro.conf.arg(metavar="ROWS")] = None
     """row t + shift of the actions leads from frame t to t+1: 1 if row t is the pose in frame t, as in a log of joint
     states. From -9 to 9; None: that of the arrays' layout, or 0"""
-    reduce: Literal["last", "sum", "mean"] = "last"
+    reduce: Literal["last", "sum", "mean"] | None = None
     """what becomes of continuous actions between two frames that are taken: last suits targets such as joint positions,
-    sum displacements, mean velocities"""
+    sum displacements, mean velocities. None: last, unless that loses much of the motion"""
     action_columns: tuple[str, ...] | None = None
     """names, or numbers from 0, of the columns that are actions; None: all but counters, times, flags and empty ones"""
     action_kinds: tuple[str, ...] | None = None
@@ -100,23 +94,13 @@ class Settings:
     """no flag: what --add has taken from the dataset"""
 
     def check(self) -> None:
-        if self.size % 8 or not 0 < self.size <= MAX_SIZE:
-            raise UserError(f"--size must be a multiple of 8, from 8 to {MAX_SIZE}")
-        for flag, value in {"--fps": self.fps, "--clip-seconds": self.clip_seconds}.items():
-            if value and not 0 < value < np.inf:
-                raise UserError(f"{flag} must be positive")
-        if self.workers < 1 or (self.stride is not None and self.stride < 1):
-            raise UserError("--workers and --stride must be at least 1")
-        if self.skip_frames is not None and self.skip_frames < 0:
-            raise UserError("--skip-frames must not be negative")
-        if self.test is not None and not 0 <= self.test <= 1:
-            raise UserError("--test is a fraction between 0 and 1")
+        """Refuses flags that contradict each other."""
         if self.fps and self.stride:
             raise UserError("--fps and --stride both select frames; give only one of them")
         if self.pixel_range and not -np.inf < self.pixel_range[0] < self.pixel_range[1] < np.inf:
             raise UserError("--pixel-range takes a lower and a higher number")
-        if self.log_start is not None and (self.time_column == "none" or not np.isfinite(self.log_start)):
-            raise UserError("--log-start is a number of seconds, and needs a time column")
+        if self.log_start is not None and self.time_column == "none":
+            raise UserError("--log-start needs a time column")
         if not self.actions and (self.time_column or self.log_start is not None):
             raise UserError("--time-column and --log-start need --actions")
         if self.log_gaps and (not self.actions or self.time_column == "none"):
@@ -155,6 +139,7 @@ class Recording:
     fingerprint: str = ""  # of its frames; empty if they cannot be read
     depth_range: tuple[float, float] | None = None  # of depth maps: the values that become black and white
     task: str = ""
+    images: Sequence[str] = ()  # the file names of a folder's frames
     ends: str | None = None  # of arrays: the --episode-ends by which it was cut out of them
 
     @property
@@ -162,27 +147,20 @@ class Recording:
         return bool(self.action.shape[1])
 
     def __post_init__(self) -> None:
-        if self.log:
-            return
-        if len(self.times) - len(self.action) not in (0, 1):
+        if not self.log and len(self.times) - len(self.action) not in (0, 1):
             raise UserError(f"{self.clip} has {len(self.times)} frames, but {len(self.action)} rows of actions")
-        for column in np.flatnonzero(is_damaged(self.action[: len(self.times) - 1]).any(axis=0)):
-            raise UserError(self.not_finite(int(column)))
 
-    def not_finite(self, column: int) -> str:
-        name = self.action_names[column] if self.action_names else column
-        return f"{self.clip}: its actions have values that are not finite, in column {name}; {CHOOSE}"
+    @property
+    def period(self) -> float:
+        """The usual seconds between two frames; 0 if they have no clock."""
+        return float(np.median(np.diff(self.times))) if self.has_clock and len(self.times) > 1 else 0.0
 
 
-def decoded(recording: Recording, deep: bool = False) -> Iterator[np.ndarray]:
-    """Its frames at their own resolution, uint8 (H, W, 3). deep: see `video_index.distinct_frames`."""
+def decoded(recording: Recording) -> Iterator[np.ndarray]:
+    """Its frames at their own resolution, uint8 (H, W, 3)."""
     if recording.read_frames:
         return recording.read_frames(recording.frames)
-    if recording.clip.is_dir():
-        return media.frames(recording.clip, recording.frames)
-    if recording.clip.suffix.lower() == ".gif":
-        return media.frames(recording.clip, recording.times)
-    return video_index.distinct_frames(recording.clip, recording.times, recording.skip_if_broken, deep)
+    return media.frames_at(recording.clip, recording.times, recording.skip_if_broken)
 
 
 def frames_of(recording: Recording, numbers: np.ndarray) -> Iterator[np.ndarray]:
@@ -203,162 +181,12 @@ def without_broken(recordings: list[Recording], problem_of: Callable[[Recording]
     return [recording for recording, problem in zip(recordings, problems) if not problem]
 
 
-def with_same_action_width(recordings: list[Recording]) -> list[Recording]:
-    """Leaves out, or refuses, recordings with another number of action dimensions than most have."""
-    width = mode([recording.action.shape[1] for recording in recordings if recording.is_labelled] or [0])
-
-    def problem_of(recording: Recording) -> str | None:
-        own = recording.action.shape[1]
-        return (
-            f"{recording.name}: its actions have {own} columns, the others {width}" if own not in (0, width) else None
-        )
-
-    return without_broken(recordings, problem_of)
-
-
-def column_names(recordings: list[Recording]) -> list[str]:
-    """The source's names of the action columns, made unique; action_0, action_1 ... where it has none."""
-    unnamed = [""] * max(recording.action.shape[1] for recording in recordings)
-    given = next((recording.action_names for recording in recordings if recording.action_names), unnamed)
-    names = [name if name and not name.isdecimal() else f"action_{place}" for place, name in enumerate(given)]
-    return [f"{name}_{place}" if names.count(name) > 1 else name for place, name in enumerate(names)]
-
-
-def clock_ticks(times: np.ndarray) -> np.ndarray | None:
-    """The tick of a steady clock at which each frame was taken, despite jitter and drops. None if the rate varies."""
-    ticks = np.arange(len(times))
-    period, start = np.polyfit(ticks, times, 1)
-    gaps = np.diff(times)
-    if abs(times - start - period * ticks).max() < 0.5 * period and gaps.max() < 1.7 * np.median(gaps):
-        return ticks
-    steps = np.round(gaps / np.median(gaps)).clip(min=1)
-    period = gaps.sum() / steps.sum()
-    errors = gaps / period - steps
-    # Unlike jitter, a change of rate gives runs of errors with the same sign.
-    if np.percentile(abs(errors), 90) > 0.4 or errors[1:] @ errors[:-1] > errors @ errors / 2:
-        return None
-    return np.append(0, np.cumsum(steps))
-
-
-def frames_at_rate(recording: Recording, fps: float) -> np.ndarray:
-    """Indices of the frames on display every 1/fps seconds. Where a variable rate pauses, none is taken twice."""
-    times = recording.times
-    if len(times) < 2:
-        return np.arange(len(times))
-    period = np.median(np.diff(times))
-    if period <= 0:
-        raise UserError(f"{recording.clip}: most frames share their timestamps; use --stride instead of --fps")
-    if (ticks := clock_ticks(times)) is not None:
-        mean_period = (times[-1] - times[0]) / ticks[-1]
-        jitter = abs(np.diff(times) - np.diff(ticks) * mean_period).max()
-        stride = round(1 / (fps * mean_period))
-        tolerance = 0.01 + 2 * jitter / (times[-1] - times[0])  # the rate of a short clip is less certain
-        if jitter > 0.001 and stride and abs(stride * mean_period * fps - 1) < tolerance:  # more than rounding to ms
-            return np.unique(np.searchsorted(ticks, np.arange(0, ticks[-1] + 1, stride), "right") - 1)
-        period = min(period, mean_period)
-    if fps * period > 1.01:
-        raise UserError(f"{recording.clip} has {1 / period:.4g} frames per second, fewer than --fps {fps:g}")
-    beats = np.arange(times[0], times[-1] + media.SAME_TIME, 1 / fps)
-    return np.unique(np.searchsorted(times, beats + media.SAME_TIME, "right") - 1)
-
-
-def check_action_frames(recording: Recording, kept: np.ndarray, episode: np.ndarray) -> None:
-    """A table that skips frames must have a row for each transition, and none within one."""
-    rows = np.asarray(recording.action_frames)
-    missing = np.setdiff1d(kept[:-1][np.diff(episode) == 0], rows)
-    surplus = np.setdiff1d(rows, kept)
-    if len(missing) or len(surplus):
-        cause = f"no row for frame {missing[0]}" if len(missing) else f"a row for the skipped frame {surplus[0]}"
-        raise UserError(
-            f"{recording.clip}: its actions have {cause}; if they were exported from a dataset, "
-            "repeat that import's --fps, --stride, --skip-frames and --clip-seconds"
-        )
-
-
-def cut(recording: Recording, args: Settings) -> list[Recording]:
-    """The episodes of a recording, at --fps and of --clip-seconds. Each has T actions; the last one leads out of it."""
-    times, action = recording.times, recording.action
-    kept = frames_at_rate(recording, args.fps) if args.fps else np.arange(0, len(times), args.stride or 1)
-    kept = kept[kept >= (args.skip_frames or 0)]
-    if len(kept) < 2:
-        return []
-    merges = [column.merge for column in recording.columns or ()] or [str(args.reduce)] * action.shape[1]
-    number = ((times[kept] - times[0]) / (args.clip_seconds or np.inf) + 1e-6).astype(int)
-    if recording.logged is not None:  # an episode ends where its actions do
-        number += np.append(0, np.cumsum(~recording.logged))[kept]
-    if recording.action_frames is not None:
-        check_action_frames(recording, kept, number)
-        merges = []  # each row is a whole transition already
-    if recording.log:
-        action = merge_in_time(action, recording.log, times[kept] - times[0], merges)
-    else:
-        action = merge_actions(action, kept, merges)
-    action = np.pad(action, ((0, 1), (0, 0)))
-    episode = partial(replace, recording, origin=times[0], log=None, logged=None)
-    return [
-        episode(times=times[kept[part]], frames=recording.frames[kept[part]], action=action[part])
-        for part in np.split(np.arange(len(kept)), np.flatnonzero(np.diff(number)) + 1)
-        if len(part) > 1
-    ]
-
-
-def in_held_out_order(episodes: list[Recording]) -> list[Recording]:
-    """The episodes, so that any number of last ones holds the last of each task, in proportion, and not its first."""
-    totals = Counter(episode.task for episode in episodes)
-    seen: Counter[str] = Counter()
-    progress = []
-    for episode in episodes:
-        progress.append(seen[episode.task] / max(totals[episode.task] - 1, 1))
-        seen[episode.task] += 1
-    return [episodes[place] for place in np.argsort(progress, kind="stable")]
-
-
-def assign_splits(episodes: list[Recording], test: float | None, added: bool = False) -> None:
-    """Holds out the last episodes of each task, unless the source has its own split.
-
-    Both splits get labelled ones if possible.
-
-    added: whether they join a dataset, which has a test split already.
-    """
-    total = len(episodes)
-    if test is not None:
-        held_out = round(test * total) if added else min(max(1, round(test * total)), total - 1)
-    elif all(episode.split for episode in episodes):
-        return
-    else:
-        held_out = max(2 if total > 9 else 1, total // 10)  # the agent's and background's shares compare two episodes
-        tasks = sum(count > 1 for count in Counter(episode.task for episode in episodes).values())
-        held_out = min(max(held_out, min(tasks, total // 3)), total - added)
-    labelled = [episode for episode in episodes if episode.is_labelled]
-    others = [episode for episode in episodes if not episode.is_labelled]
-    count = held_out if labelled else 0
-    if labelled and others and held_out:
-        count = min(max(1, round(held_out * len(labelled) / total)), len(labelled) - 1)
-    for group, last in ((labelled, count), (others, held_out - count)):
-        for number, episode in enumerate(in_held_out_order(group)):
-            episode.split = SPLITS[number >= len(group) - last]
-
-
-def normalise_actions(episodes: list[Recording], fixed: list[Column] | None = None) -> dict[str, Any]:
-    """Brings the actions to [-1, 1] by the episodes for training, and prints how. Returns the mapping for meta.json.
-
-    fixed: the mapping of the dataset that they are added to.
-    """
-    labelled = [episode for episode in episodes if episode.is_labelled]
-    columns = fixed or []
-    if labelled and not fixed:
-        train = [episode.action[:-1] for episode in labelled if episode.split == "train"]
-        if not train:
-            raise UserError(f"{labelled[0].clip} has actions, but no recording of the train split has any")
-        everything = np.concatenate([episode.action[:-1] for episode in labelled])
-        columns = labelled[0].columns or [Column(name, low=0, high=0) for name in column_names(labelled)]
-        columns = action_kinds.fit_ranges(columns, np.concatenate(train), everything)
-        print(action_kinds.describe(columns))
-    elif labelled:
-        action_kinds.warn_of_misfit(columns, np.concatenate([episode.action[:-1] for episode in labelled]))
-    for episode in labelled:
-        try:
-            episode.action = np.pad(encode(columns, episode.action[:-1]), ((0, 1), (0, 0)))
-        except ValueError as error:
-            raise UserError(f"{episode.clip}: its actions do not fit the dataset's columns ({error})") from error
-    return to_meta(columns)
+def with_stated_splits(recordings: list[Recording], args: Settings) -> list[Recording]:
+    """Applies a source's own split, unless --test replaces it or --episodes has left one side empty."""
+    if args.test is None:
+        reason = "the source lists it neither for training nor for validation; --test imports all, with a new split"
+        left_out.report((recording.name, reason) for recording in recordings if recording.split == UNLISTED)
+        recordings = [recording for recording in recordings if recording.split != UNLISTED]
+        if args.add or {*SPLITS} <= {recording.split for recording in recordings}:
+            return recordings
+    return [replace(recording, split=None) for recording in recordings]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import re
 import warnings
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from common.data import Dataset
 
 UNKNOWN_FRAME = -1
+FORMULA = re.compile(r"'*[-+=@\t\r]")  # how a cell begins that a spreadsheet evaluates; or one that is escaped
 
 
 @dataclass(frozen=True)
@@ -40,13 +42,22 @@ def file_stem(recording: str) -> str:
     return recording.removesuffix(suffix) if suffix.lower() in media.VIDEOS | media.OTHER_VIDEOS else recording
 
 
+def escaped(text: str) -> str:
+    """With an apostrophe in front, if a spreadsheet would take it for a formula."""
+    return f"'{text}" if FORMULA.match(text) else text
+
+
+def unescaped(text: str) -> str:
+    return text.removeprefix("'") if FORMULA.match(text) else text
+
+
 def read_listing(folder: Path) -> list[dict[str, str]]:
     """The rows of episodes.csv; none for simulated data."""
     path = folder / "episodes.csv"
     if not path.exists():
         return []
     with media.naming(path), open(path, newline="", encoding="utf-8") as file:
-        return list(csv.DictReader(file))
+        return [row | {"recording": unescaped(row["recording"])} for row in csv.DictReader(file)]
 
 
 def recording_names(dataset: Dataset) -> list[str]:

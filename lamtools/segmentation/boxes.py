@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from common.cli import UserError
+from common.cli import UserError, parse_json
 from lamtools.importers.actions.tables import Table, read_table, read_text
 
 CORNER_NAMES = (
@@ -50,10 +50,7 @@ def from_json(path: Path, text: str, episodes: dict[str, int], size: int) -> dic
             raise UserError(f'{path} has "{repeated[0]}" twice')
         return dict(pairs)
 
-    try:
-        given = json.loads(text, object_pairs_hook=without_duplicates)
-    except json.JSONDecodeError as error:
-        raise UserError(f"{path}, line {error.lineno}, column {error.colno}: invalid JSON ({error.msg})") from error
+    given = parse_json(text, path, object_pairs_hook=without_duplicates)
     if not isinstance(given, dict) or not all(isinstance(given.get(split, []), list) for split in episodes):
         raise UserError(f'{path} must have the form {{"train": [[x0, y0, x1, y1], ...], "test": [...]}}')
 
@@ -87,7 +84,7 @@ def column_names(table: Table) -> list[str]:
     if table.names:
         names = [re.sub(r"^episode_(index|id|number)$", "episode", name).replace("_", "") for name in table.names]
         return [*names[:-4], *CORNER_NAMES[0]] if names[-4:] == ["0", "1", "2", "3"] else names
-    leading = ["split" if cell.isalpha() else "episode" for cell in table.cells(0)[:-4]]
+    leading = ["split" if cell.isalpha() else "episode" for cell in table.cells[0, :-4]]
     if table.width < 4 or len(set(leading)) < len(leading):
         raise table.error(0, f"{table.width} columns; expected split, episode, x0, y0, x1, y1")
     return [*leading, *CORNER_NAMES[0]]
@@ -104,8 +101,8 @@ def coordinates(table: Table, names: list[str]) -> np.ndarray:
 
 
 def from_table(table: Table, episodes: dict[str, int], size: int) -> dict[str, list[np.ndarray]]:
-    if table.starts_with_column_numbers() and len(table.rows) > 1:
-        del table.rows[0]
+    if table.starts_with_column_numbers() and len(table) > 1:
+        table = table[1:]
     names = column_names(table)
     numbers = table.numbers([names.index("episode")])[:, 0] if "episode" in names else None
     boxes: dict[str, list[list[np.ndarray]]] = {split: [[] for _ in range(count)] for split, count in episodes.items()}
@@ -113,8 +110,8 @@ def from_table(table: Table, episodes: dict[str, int], size: int) -> dict[str, l
     groups = boxes if "split" in names else {"the dataset": [episode for split in boxes.values() for episode in split]}
     rows_seen = dict.fromkeys(groups, 0)
     for row, box in enumerate(coordinates(table, names)):
-        check_box(box, size, f"{table.path}, line {table.rows[row].number}")
-        group = table.cells(row)[names.index("split")].lower() if "split" in names else "the dataset"
+        check_box(box, size, f"{table.path}, line {table.lines[row]}")
+        group = table.cells[row, names.index("split")].lower() if "split" in names else "the dataset"
         if group not in groups:
             raise table.error(row, f"the split is {group!r}, not {' or '.join(episodes)}")
         number = float(rows_seen[group] if numbers is None else numbers[row])

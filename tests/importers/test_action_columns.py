@@ -7,15 +7,14 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-import torch
 from import_inputs import ACTIONS, FRAMES, T, decoded_actions, new, run, write_videos
 
-from common import evaluation
 from common.action_columns import KINDS, Column, decode, encode, from_meta
 from common.cli import UserError
 from lamtools.importers.actions.action_kinds import infer_columns
-from lamtools.importers.dataset import make_episodes
-from lamtools.importers.recordings import Recording, Settings, normalise_actions
+from lamtools.importers.dataset.columns import normalise_actions
+from lamtools.importers.dataset.episodes import make_episodes
+from lamtools.importers.recordings import Recording, Settings
 
 N = 600
 RNG = np.random.default_rng(0)
@@ -30,7 +29,7 @@ def imported(rows: np.ndarray, **flags) -> tuple[list[Column], np.ndarray]:
     for number, part in enumerate(np.split(rows.reshape(len(rows), -1), 3)):
         frames = np.arange(len(part) + 1)
         recordings.append(Recording(Path(f"take{number}"), f"take{number}", frames / 10, frames, part))
-    episodes = make_episodes(recordings, Settings(name="own", **flags), "in")
+    episodes = make_episodes(recordings, Settings(name="own", **flags))
     meta = json.loads(json.dumps(normalise_actions(episodes), allow_nan=False))
     stored = np.concatenate([episode.action[:-1] for episode in episodes]).astype(np.float32)
     assert stored.shape[1] == meta["action_dim"] == len(meta["action_low"])
@@ -105,18 +104,6 @@ def test_kinds(case):
     assert stored[:, 1:].any() == (kind != "still")
 
 
-@pytest.mark.parametrize("case", ["one encoder tick", "rounding noise", "a roll near pi"])
-def test_nmse_is_that_of_the_columns_that_move(capsys, case):
-    def nmse(rows: np.ndarray) -> float:
-        z = torch.from_numpy(SMOOTH + 0.3 * NOISE[::-1])[:, None]
-        action = torch.from_numpy(imported(rows)[1])
-        return evaluation.nmse(z, action, z, action, action.var(0).mean().item())["nmse"]
-
-    values, kind = BESIDE_A_MOVING_COLUMN[case]
-    assert nmse(np.c_[SMOOTH, values]) == pytest.approx(nmse(SMOOTH), abs=0.001)
-    assert {"still": "still", "angle": "jumps by 2 pi"}[kind] in capsys.readouterr().out
-
-
 @pytest.mark.parametrize(
     ("values", "kind"),
     [
@@ -181,7 +168,7 @@ def test_only_continuous_columns_are_summed(reduce):
 def test_one_flag_overrules_kind_range_and_merging():
     rows = np.stack([COIN, 1.16 + 0.001 * COIN, SMOOTH, 90 * SMOOTH, 2 * COIN, NOISE], axis=1)
     flag = ("0=sum,0:4", "action_1=switch", "2=still", "3=angle", "*4=category", "5=-2:2")
-    columns, stored = imported(rows, stride=2, action_kinds=flag)
+    columns, stored = imported(rows, stride=2, action_kinds=flag, reduce="last")
     assert columns == [
         Column("action_0", "continuous", "sum", 0, 4),
         Column("action_1", "switch", "last", 1.16, 1.16 + 0.001),
@@ -230,6 +217,7 @@ def test_datasets_that_kept_only_ranges_or_nothing():
 
 X, Y = ACTIONS.T.tolist()
 KEYS = ["LEFT", "RIGHT", "NONE", "NONE"] * 3
+HELD = ["['w']", "['w', 'a']", "[]"] * 4
 IDS = [0, 2, 1, 3] * 3
 LISTED = {"action_0": X, "action_1": Y}
 TABLES = {  # header, row t, and the columns that come back
@@ -249,6 +237,12 @@ TABLES = {  # header, row t, and the columns that come back
     ),
     "NumPy's scalars": ("action", lambda t: f'"[np.float32({X[t]}), np.float32({Y[t]})]"', LISTED),
     "tensors": ("action", lambda t: f"\"tensor([[{X[t]}, {Y[t]}]], device='cuda:0')\"", LISTED),
+    "tuples beside flags": (
+        "step,action,episode_done,total_reward",
+        lambda t: f'{t},"({X[t]},{Y[t]})",{int(t == T - 1)},{t * t / 7}',
+        LISTED,
+    ),
+    "held keys": ("step,keys", lambda t: f'{t},"{HELD[t]}"', {"keys": HELD}),
     "words": ("frame,action", lambda t: f"{t},{KEYS[t]}", {"action": KEYS}),
     "only words": ("Key", lambda t: KEYS[t], {"Key": KEYS}),
     "only words, no header": (
@@ -293,36 +287,16 @@ def test_columns_of_arrays_are_chosen_and_empty_ones_left_out(tmp_path, capsys):
             for demo in range(2):
                 file.create_group(f"data/demo_{demo}").update({"obs/cam": FRAMES, "actions": np.c_[extra, ACTIONS]})
     expected = {"action_1": pytest.approx(X[:-1], abs=1e-5), "action_2": pytest.approx(Y[:-1], abs=1e-5)}
-    run(tmp_path, "hdf5", tmp_path / "empty.hdf5", name="empty")
+    run(tmp_path, "arrays", tmp_path / "empty.hdf5", name="empty")
     assert decoded_actions(tmp_path / "empty") == expected
     assert "column action_0 is empty" in capsys.readouterr().out
     with pytest.raises(UserError, match="no readable episode"):
-        run(tmp_path, "hdf5", tmp_path / "patchy.hdf5")
+        run(tmp_path, "arrays", tmp_path / "patchy.hdf5")
     assert "not finite, in column action_0; --action-columns" in capsys.readouterr().out
     with pytest.raises(UserError, match="has no column 7, only action_0"):
-        run(tmp_path, "hdf5", tmp_path / "patchy.hdf5", "--action-columns", 7)
-    run(tmp_path, "hdf5", tmp_path / "patchy.hdf5", "--action-columns", 1, "action_2")
+        run(tmp_path, "arrays", tmp_path / "patchy.hdf5", "--action-columns", 7)
+    run(tmp_path, "arrays", tmp_path / "patchy.hdf5", "--action-columns", 1, "action_2")
     assert decoded_actions(tmp_path / "own") == expected
-
-
-@pytest.mark.parametrize(
-    ("header", "cells", "expected"),
-    [
-        ("keys", ["['w']", "['w', 'a']", "[]"], {"keys": ["['w']", "['w', 'a']", "[]"]}),
-        ("action", ["(0.5,-1.0)", "(0.25,2.0)", "(1.0,0.5)"], {"action_0": [0.5, 0.25, 1], "action_1": [-1, 2, 0.5]}),
-    ],
-)
-def test_lists_of_keys_and_tuples_beside_flags(tmp_path, header, cells, expected):
-    rows = [f'{t},"{cells[t % 3]}",{int(t == T - 1)},{t * t / 7}' for t in range(T)]
-    for take in range(2):
-        new(tmp_path / f"actions/take{take}.csv").write_text(
-            "\n".join([f"step,{header},episode_done,total_reward", *rows])
-        )
-    run(tmp_path, "videos", write_videos(tmp_path / "in"), "--actions", tmp_path / "actions")
-    table = decoded_actions(tmp_path / "own")
-    assert {name: values[:3] for name, values in table.items()} == {
-        name: pytest.approx(values, abs=1e-5) for name, values in expected.items()
-    }
 
 
 @pytest.mark.parametrize("reduce", ["sum", "mean"])

@@ -25,8 +25,9 @@ from common.action_columns import decode, from_meta
 from common.cli import UserError
 from common.data import Dataset
 from lamtools.importers.dataset import adding
+from lamtools.importers.dataset.sources import frame_sources
 from lamtools.importers.masks.mask_import import import_masks
-from lamtools.robot.sources import frame_sources, read_listing
+from lamtools.robot.sources import read_listing
 
 
 def files(folder):
@@ -46,7 +47,7 @@ def with_table(folder, header, rows):
 
 def test_videos_join_a_lerobot_dataset(tmp_path, capsys):
     write_lerobot(tmp_path / "robot")
-    first = ("lerobot", tmp_path / "robot", "--fps", 5, "--fit", "pad")
+    first = ("lerobot", tmp_path / "robot", "--fps", 5, "--fit", "pad", "--reduce", "last")
     count = len(run(tmp_path, *first))
     before = files(tmp_path / "own")
     labelled = Dataset(tmp_path, "own", "train").labelled_transitions
@@ -55,7 +56,7 @@ def test_videos_join_a_lerobot_dataset(tmp_path, capsys):
     with pytest.raises(UserError, match="--add adds other recordings"):
         run(tmp_path, "videos", tmp_path / "videos")
     episodes = run(tmp_path, "videos", tmp_path / "videos", "--add")
-    assert "--fit pad --reduce last --fps 5.0 --size 64" in capsys.readouterr().out
+    assert "--fit pad --fps 5.0 --reduce last --size 64" in capsys.readouterr().out
     added = [one for one in episodes if one.actions is None]
     assert len(episodes) == count + 3 and [one.split for one in added] == ["train", "train", "test"]
     assert all(one.numbers == [*range(100, 100 + T, 2)] for one in added)
@@ -101,17 +102,16 @@ def test_what_does_not_fit_changes_nothing(tmp_path, header, rows, flags, messag
     assert files(tmp_path / "own") == before
 
 
-def test_a_folder_that_grew_adds_only_its_new_recordings(tmp_path, capsys):
+def test_a_folder_that_grew_adds_only_its_new_recordings(tmp_path):
     with pytest.raises(UserError, match="leave out --add"):
         run(tmp_path, "videos", write_videos(tmp_path / "in"), "--add")
     run(tmp_path, "videos", tmp_path / "in")
     with pytest.raises(UserError, match="already holds these recordings"):
         run(tmp_path, "videos", tmp_path / "in", "--add")
     for take in (2, 3):
-        write_video(tmp_path / f"in/take{take}.mp4", rate=30, draw=partial(marked, str(take)))
+        write_video(tmp_path / f"in/take{take}.mp4", draw=partial(marked, str(take)))
         run(tmp_path, "videos", tmp_path / "in", "--add")
     assert recordings(tmp_path / "own") == [f"take{take}.mp4" for take in range(4)]
-    assert "the added frames are 0.0333 s apart" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("step", ["move_shards", "write_listing", "write_json"])

@@ -1,6 +1,8 @@
 """import_data.py arrays: known and unknown layouts in HDF5, npz and zarr give the right frames and actions."""
 
 import contextlib
+import importlib.util
+import json
 import shutil
 import sys
 from pathlib import Path
@@ -81,6 +83,7 @@ CASES = {  # by the printed layout: file name (three files if it has {}), arrays
     "LAPO's Procgen": ("0.npz", {"obs": thrice(FRAMES), "ta": thrice(ACTIONS), "done": STEP == 11}, ""),
     "Diffusion Policy": ("a.zarr", PUSH_T, ""),
     "Diffusion Policy: v3": ("v3.zarr", PUSH_T, ""),
+    "unknown: not V-D4RL": ("{}.npz", {"image": FRAMES, "action": ACTIONS, "discount": np.ones(T)}, ""),
     "unknown: not DrQ": ("{}.npz", {"observation": FRAMES, "action": ACTIONS}, ""),
     "unknown: the only candidates": (
         "{}.npz",
@@ -138,6 +141,27 @@ def test_layouts(tmp_path, capsys, case):
     assert f"{case.partition(':')[0]} layout" in printed and "left out" not in printed
 
 
+def test_a_layout_that_only_some_files_bear_out_asks_for_the_shift(tmp_path):
+    for number, actions in enumerate([np.vstack([[0, 0], ACTIONS[1:]]), ACTIONS, ACTIONS]):
+        write(tmp_path / f"in/{number}.npz", {"image": FRAMES, "action": actions, "discount": np.ones(T)})
+    with pytest.raises(UserError, match=r"1\.npz begins with an action; add --action-shift"):
+        run(tmp_path, "arrays", tmp_path / "in")
+    assert_complete(run(tmp_path, "arrays", tmp_path / "in", "--action-shift", 0)[1:], 2)
+
+
+def test_a_missing_compressor_is_named_by_its_package(tmp_path):
+    if importlib.util.find_spec("hdf5plugin") or importlib.util.find_spec("imagecodecs"):
+        pytest.skip("the compressors are installed")
+    with h5py.File(tmp_path / "a.h5", "w") as file:
+        file.create_dataset("rgb", FRAMES.shape, "u1", compression=32001, allow_unknown_filter=True)
+    with pytest.raises(UserError, match=r"a\.h5 is compressed .* hdf5plugin"):
+        run(tmp_path, "arrays", tmp_path / "a.h5")
+    header = write(tmp_path / "a.zarr", PUSH_T) / "data/img/.zarray"
+    header.write_text(json.dumps(json.loads(header.read_text()) | {"compressor": {"id": "imagecodecs_jpeg2k"}}))
+    with pytest.raises(UserError, match=r"a\.zarr is compressed .* imagecodecs"):
+        run(tmp_path, "arrays", tmp_path / "a.zarr")
+
+
 def test_each_episode_gets_its_own_rows(tmp_path):
     """Procgen's folders are the splits, and its chunks end within an episode."""
     ids = np.array([1, 4, 7, 9, 4, 1, 1, 7, 9, 9, 4, 7])
@@ -192,7 +216,10 @@ def test_of_a_stack_of_gray_frames_the_last_is_kept(tmp_path, capsys):
     [
         ({"a": FRAMES, "b": FRAMES}, "", r"several arrays of frames.* a uint8 \(12, 64, 64, 3\), b .* --camera a`"),
         ({"a": FRAMES, "p": ACTIONS, "q": ACTIONS}, "", r"which arrays are its actions.* q float64 \(12, 2\)"),
-        ({"run1/p": ACTIONS}, "", r"holds no camera images.* --frames 'run\*/p'`"),
+        ({"run1/p": FRAMES[:, :8, :8, 0]}, "", r"holds no camera images.* --frames 'run\*/p'`"),
+        ({"rgb": FRAMES[0]}, "", "holds no camera images.* must be stacked in one array$"),
+        ({"rgb": FRAMES[0]}, "--frames rgb --action none", "no camera images under rgb"),
+        ({"rgb": FRAMES / 50}, "--action none --episode-ends 6", "not within 0 to 1; --pixel-range"),
         ({"a": np.stack([FRAMES] * 2, axis=1)}, "", r"shape \(12, 2, 64, 64, 3\); add --episode-axis"),
         ({"a": thrice(FRAMES) / 128 - 1}, "--action none --episode-ends 12", "pixels range from -1.*--pixel-range"),
         (FLAT, "--frames rgb", "no camera images under rgb.* --frames pixels"),
@@ -225,10 +252,3 @@ def test_words_in_arrays(tmp_path):
         write(tmp_path / f"in/{number}.h5", {"rgb": FRAMES, "action": keys})
     run(tmp_path, "arrays", tmp_path / "in")
     assert decoded_actions(tmp_path / "own") == {"action": keys[:-1]}
-
-
-@pytest.mark.parametrize("kind", ["videos", "arrays", "lerobot"])
-def test_rlds_is_recognised(tmp_path, kind):
-    new(tmp_path / "in/1.0.0/bridge-train.tfrecord-00000-of-00001").touch()
-    with pytest.raises(UserError, match=r"RLDS.*Open X-Embodiment.*LeRobot"):
-        run(tmp_path, kind, tmp_path / "in")

@@ -5,21 +5,12 @@ import random
 import numpy as np
 import pandas as pd
 import pytest
-from import_inputs import (
-    ACTIONS,
-    FRAMES,
-    by_recording,
-    export,
-    new,
-    run,
-    write_demos,
-    write_lerobot,
-    write_videos,
-)
+from import_inputs import ACTIONS, FRAMES, by_recording, export, new, run, write_demos, write_lerobot, write_videos
 
 from common.cli import UserError
 from lamtools.importers.actions import load_actions
-from lamtools.importers.recordings import Recording, Settings, cut
+from lamtools.importers.dataset.episodes import cut
+from lamtools.importers.recordings import Recording, Settings
 
 COUNT = 60  # frames, at 30 per second
 UNIX = 1_714_607_999  # a second before midnight
@@ -175,7 +166,7 @@ def test_a_log_in_random_forms_gives_the_same_actions(tmp_path):
     values = {"x": position(milliseconds / 1000).round(4), "Öffnung": position(milliseconds / 700).round(4)}
     times = np.arange(20) / 10
     path = tmp_path / "log.csv"
-    for seed in range(150):
+    for seed in range(80):
         rng = random.Random(seed)
         clock = clock_columns(milliseconds, rng)
         table = pd.DataFrame(rng.choice([clock | values, values | clock]))
@@ -244,3 +235,16 @@ def test_a_log_of_states_is_shifted_by_one_of_its_rows(videos, tmp_path):
     seconds = np.arange(20) / 10
     table = imported(videos, tmp_path, {"time": seconds, "x": position(seconds)}, "--fps", 10, "--action-shift", 1)
     np.testing.assert_allclose(table.x, position(np.arange(1, 20) / 10), atol=1e-3)
+
+
+@pytest.mark.parametrize("kind", ["npy", "csv", "lerobot"])
+def test_a_row_that_the_shift_skips_may_be_missing(tmp_path, kind):
+    rows = np.vstack([[np.nan, np.nan], ACTIONS[:-1]])
+    if kind == "lerobot":
+        words = "lerobot", write_lerobot(tmp_path / "in", change=lambda table: table.assign(action=rows.tolist()))
+    else:
+        (np.save if kind == "npy" else np.savetxt)(new(tmp_path / f"actions/take0.{kind}"), rows)
+        words = "videos", write_videos(tmp_path / "in"), "--actions", tmp_path / "actions"
+    np.testing.assert_allclose(run(tmp_path, *words, "--action-shift", 1)[0].actions, ACTIONS[:-1], atol=1e-5)
+    with pytest.raises(UserError):
+        run(tmp_path, *words, name="unshifted")

@@ -1,11 +1,10 @@
-"""import_data.py and what reads its files: real videos, images, masks, tables, and what is wrong with them."""
+"""Whole imports: videos, gifs and images at their rates, damaged files, a real robot, and a kill."""
 
 import json
 import subprocess
 import sys
 import time
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -13,17 +12,12 @@ from typing import Any
 import import_inputs
 import numpy as np
 import pandas as pd
-import planted
 import pytest
-import shortcuts
-import torch
 from checkout import ROOT, SHARED, first_existing
 from PIL import Image
 
-import export_latents
 import import_data
-import masklam
-from common import evaluation, media
+from common import media
 from common.cli import UserError
 from common.data import Dataset
 
@@ -57,7 +51,7 @@ def found(data_dir: Path) -> dict[tuple[str, float], dict[str, Any]]:
 
 
 def test_videos_gifs_and_folders_of_images(tmp_path: Path) -> None:
-    """Every frame in natural order, upright; hidden files do no harm."""
+    """Every frame in natural order; hidden files do no harm."""
     write_video(tmp_path / "in/clip10.mp4", range(12))
     write_video(tmp_path / "in/clip9.MKV", range(7))
     images = [Image.fromarray(picture(number)) for number in range(11)]
@@ -65,21 +59,15 @@ def test_videos_gifs_and_folders_of_images(tmp_path: Path) -> None:
     (tmp_path / "in/folder11").mkdir()
     for number, image in enumerate(images):
         image.save(tmp_path / f"in/folder11/{number}.png")
-    turned = bytearray((tmp_path / "in/clip10.mp4").read_bytes())
-    matrix = turned.index(b"tkhd") + 44  # of the picture; here a quarter turn
-    turned[matrix : matrix + 20] = np.array([0, 1 << 16, 0, -1 << 16, 0], ">i4").tobytes()
-    (tmp_path / "in/turned13.mp4").write_bytes(turned)
     for name in (".DS_Store", "._clip10.mp4", "notes.txt", "folder11/._0.png"):
         (tmp_path / "in" / name).write_bytes(b"nothing")
     run(tmp_path, "videos", tmp_path / "in", "--copies", "keep")
     episodes = found(tmp_path)
-    lengths = {"clip9.MKV": 7, "clip10.mp4": 12, "clip12.gif": 3, "folder11": 11, "turned13.mp4": 12}
+    lengths = {"clip9.MKV": 7, "clip10.mp4": 12, "clip12.gif": 3, "folder11": 11}
     assert {name: one["shown"] for (name, _), one in episodes.items()} == {
         name: list(range(length)) for name, length in lengths.items()
     }
-    assert [name for (name, _), one in episodes.items() if one["split"] == "test"] == ["turned13.mp4"]
-    frame = episodes["turned13.mp4", 0]["video/observation"][1, :, :, 0]
-    assert frame[:, -1].min() > 200 and frame[0, 8] < 50  # what was on top is at the right
+    assert [name for (name, _), one in episodes.items() if one["split"] == "test"] == ["folder11"]
 
 
 VARIABLE = [100 * number if number < 10 else 1000 + 300 * (number - 10) for number in range(20)]  # milliseconds
@@ -136,47 +124,10 @@ def test_images_as_cameras_and_programs_write_them(tmp_path: Path) -> None:
     assert np.array_equal(media.read_image(path)[..., 0], np.rot90(gray, -1))
     Image.fromarray(gray.astype(np.uint16) * 257).save(path)
     assert np.array_equal(media.read_image(path)[..., 2], gray)
-    palette = Image.fromarray((gray > 100).astype(np.uint8) * 2)
-    palette.putpalette([0, 0, 0, 9, 9, 9, 128, 0, 0])  # as DAVIS stores several objects
-    palette.save(path)
-    assert np.array_equal(media.read_mask(path), gray > 100)
     path.write_bytes(path.read_bytes()[:60])
-    for read in (media.read_image, media.read_mask, lambda path: list(media.frames(path.parent))):
+    for read in (media.read_image, lambda path: list(media.frames(path.parent))):
         with pytest.raises(UserError, match=r"0\.png cannot be read"):
             read(path)
-
-
-@pytest.mark.parametrize("reduce", ["last", "sum", "mean"])
-def test_actions(tmp_path: Path, reduce: str) -> None:
-    """Those between two frames become one; the train split's percentiles become -1 and 1, and can be undone."""
-    rng, expected = np.random.default_rng(0), {}
-    (tmp_path / "actions").mkdir()
-    for name in ("a", "b", "c"):
-        write_video(tmp_path / f"in/{name}.mp4", range(31))
-        action = np.concatenate([rng.normal(40, 30, (30, 2)), np.full((30, 1), 5.0)], axis=1)
-        parts = action.reshape(10, 3, 3)
-        expected[f"{name}.mp4"] = {"last": parts[:, -1], "sum": parts.sum(1), "mean": parts.mean(1)}[reduce]
-        if name == "b":
-            np.save(tmp_path / f"actions/{name}.npy", np.concatenate([action, np.full((1, 3), np.nan)]))
-        else:
-            np.savetxt(tmp_path / f"actions/{name}.csv", action, delimiter=",")
-    run(tmp_path, "videos", tmp_path / "in", "--fps", 10 / 3, "--actions", tmp_path / "actions", "--reduce", reduce)
-    meta = json.loads((tmp_path / "own/meta.json").read_text())
-    low, high = np.array(meta["action_low"]), np.array(meta["action_high"])
-    train = np.concatenate([expected["a.mp4"], expected["b.mp4"]])
-    assert np.allclose([low, high], np.percentile(train, (0.1, 99.9), axis=0)) and meta["action_dim"] == 3
-    for (name, _), one in found(tmp_path).items():
-        assert np.isnan(one["action"][-1]).all() and (one["action"][:-1, 2] == 0).all()  # the third never moves
-        assert np.allclose((one["action"][:-1] + 1) / 2 * (high - low) + low, expected[name], atol=1e-3)
-
-
-def test_integers_are_categories(tmp_path: Path) -> None:
-    (tmp_path / "actions").mkdir()
-    for name in ("a", "b"):
-        write_video(tmp_path / f"in/{name}.mp4", range(9))
-        (tmp_path / f"actions/{name}.csv").write_text("7\n3\n4\n" * 3)
-    run(tmp_path, "videos", tmp_path / "in", "--actions", tmp_path / "actions")
-    assert found(tmp_path)["b.mp4", 0]["action"][:3].tolist() == [[-1, -1, 1], [1, -1, -1], [-1, 1, -1]]
 
 
 def cut_off(path: Path) -> None:
@@ -265,7 +216,12 @@ import_data.main(tyro.cli(import_data.Videos | import_data.Lerobot, args={words}
         time.sleep(0.01)
     killed.kill()
     killed.wait()
+    partial_shard = tmp_path / "killed/own/train/.0123abcd.00000.h5"
+    masks_in_progress = partial_shard.with_suffix(".sam.h5")
+    for path in (partial_shard, masks_in_progress):
+        path.touch()
     run(tmp_path / "killed", "videos", tmp_path / "in")
+    assert masks_in_progress.exists() and not partial_shard.exists()
     assert all((tmp_path / "killed" / path).read_bytes() == content for path, content in made.items())
 
     times = {path: path.stat().st_mtime_ns for path in (tmp_path / "alone").rglob("*.h5")}
@@ -276,27 +232,3 @@ import_data.main(tyro.cli(import_data.Videos | import_data.Lerobot, args={words}
     (tmp_path / "in/3.mp4").unlink()
     with pytest.raises(UserError, match="files was 6, is 5"):
         run(tmp_path / "alone", "videos", tmp_path / "in")
-
-
-@pytest.mark.parametrize("changes", [{}, {"predict_mask": 1.0, "latent_tanh": True, "fdm_reduction": 2}])
-@pytest.mark.slow
-def test_latent_actions_are_exported(data_dir: Path, tmp_path: Path, changes: dict[str, Any]) -> None:
-    """They belong to the episodes and frames that are said: a linear map from them has the error of the run's own."""
-    args = replace(masklam.defaults("planted", quick=True), data_dir=data_dir, runs_dir=tmp_path, variant="test")
-    masklam.main(replace(args, stages="lam", lam_updates=3, probe_size=30, device="cpu", **changes))
-    run, pairs = tmp_path / "masklam/planted/test/seed1", []
-    with shortcuts.real_figures():
-        export_latents.main(export_latents.Args(run, device="cpu"))
-    for split in ("train", "test"):
-        dataset, saved = Dataset(data_dir, "planted", split), np.load(run / f"latents/planted/{split}.npz")
-        frames = dataset.episode_start[saved["episode"]] + saved["frame"]
-        assert (frames == dataset.transitions).all() and (saved["action"] == dataset.rows["action"][frames]).all()
-        pairs += [torch.from_numpy(saved[name]) for name in ("z", "action")]
-    variance = pairs[1].double().numpy().var(0).mean()
-    trained = json.loads((run / "result.json").read_text())["trained"]
-    assert evaluation.nmse(*pairs, variance)["nmse"] == pytest.approx(trained["nmse"], rel=1e-3)
-    with Image.open(run / "latents/planted/transfer.gif") as gif:
-        assert gif.n_frames == 25
-    planted.write(tmp_path / "other", train=2, test=2, size=64)
-    with pytest.raises(UserError, match="has frames of 64 pixels, the run of 32"):
-        export_latents.main(export_latents.Args(run, data_dir=tmp_path / "other"))

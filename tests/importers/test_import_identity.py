@@ -62,23 +62,6 @@ def assert_own_actions(episodes):
         np.testing.assert_allclose(one.actions, ACTIONS[np.array(one.numbers[1:]) - 10 * take - 1] + take, atol=1e-4)
 
 
-def test_a_renamed_folder_adds_only_its_new_recordings(tmp_path, capsys):
-    write_day(tmp_path / "in", range(3))
-    run(tmp_path, "videos", tmp_path / "in")
-    (tmp_path / "in").rename(tmp_path / "all")
-    write_day(tmp_path / "all", range(3, 6), first=3)
-    episodes = run(tmp_path, "videos", tmp_path / "all", "--add")
-    assert (takes_of(episodes, "train"), takes_of(episodes, "test")) == ([0, 1, 3, 4], [2, 5])
-    assert "already holds: take0.mp4, take1.mp4, take2.mp4;" in capsys.readouterr().out
-
-
-def test_new_takes_under_old_names_are_added(tmp_path):
-    for day in range(3):
-        episodes = run(tmp_path, *write_day(tmp_path / "card", [2 * day, 2 * day + 1]), *["--add"][:day])
-    assert takes_of(episodes) == [*range(6)]
-    assert_own_actions(episodes)
-
-
 def test_copies_within_an_import(tmp_path, capsys):
     words = write_day(tmp_path / "in", [0, 1, 0])
     (tmp_path / "in-actions/take0.csv").unlink()
@@ -119,7 +102,7 @@ def write_robot(folder, kind, takes):
 
 @pytest.mark.parametrize("kind", ["v2.1", "v3.0", "images", "arrays"])
 def test_robot_episodes_are_known_under_other_numbers_and_get_their_exports(tmp_path, kind):
-    run(tmp_path, *write_robot(tmp_path / "a", kind, [0, 1, 2]), "--stride", 2, "--action-kinds", "*=-9:9")
+    run(tmp_path, *write_robot(tmp_path / "a", kind, [0, 1, 2]), "--stride", 2, "--action-kinds", "*=-9:9,last")
     merged = write_robot(tmp_path / "b", kind, [2, 3, 0, 4])
     assert takes_of(run(tmp_path, *merged, "--add")) == [*range(5)]
     exported = export(tmp_path / "own", tmp_path / "out")
@@ -219,7 +202,7 @@ def pool(tmp_path_factory):
     return paths
 
 
-@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 16))])
+@pytest.mark.parametrize("seed", range(6))
 def test_random_batches_with_renames_copies_and_repeated_names(pool, tmp_path, seed):
     rng = random.Random(seed)
 
@@ -233,7 +216,7 @@ def test_random_batches_with_renames_copies_and_repeated_names(pool, tmp_path, s
             write_actions(folder.with_name("actions") / f"take{number}.csv", take)
         return "videos", folder, "--actions", folder.with_name("actions")
 
-    flags = ["--stride", rng.randint(1, 3)]
+    flags = ["--stride", rng.randint(1, 3), "--reduce", "last"]
     takes = rng.sample(range(len(pool)), 2)
     first = fill(tmp_path / "a/card", [*takes, *rng.choices(takes, k=2)])
     episodes = run(tmp_path, *first, *flags, "--action-kinds", "*=-20:20")

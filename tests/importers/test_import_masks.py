@@ -11,6 +11,7 @@ from import_inputs import ALL, FRAMES, MASKS, T, new, run, write_videos
 from PIL import Image
 from scipy import ndimage
 
+import make_masks
 from common.cli import UserError
 from common.data import Dataset
 from lamtools.importers.masks import open_masks
@@ -205,3 +206,18 @@ def test_later_masks_of_the_source_are_flipped_as_its_frames_were(tmp_path):
     flags = ("--masks", tmp_path / "masks", "--flip", "vertical", "--size", 32)
     episodes = run(tmp_path, "videos", write_videos(tmp_path / "in"), *flags)
     np.testing.assert_array_equal(added_later(tmp_path), episodes[1].masks)
+
+
+def test_a_redirected_log_gets_no_progress_bars(tmp_path, capsys):
+    for take in range(2):
+        np.save(new(tmp_path / f"masks/take{take}.npy"), MASKS)
+    run(tmp_path, "videos", write_videos(tmp_path / "in"), "--masks", tmp_path / "masks", "--size", 16)
+    for split in ("train", "test"):
+        np.save(new(tmp_path / f"later/{split}/video/00000.npy"), MASKS)
+    make_masks.main(make_masks.Args(env="own", data_dir=tmp_path, import_dir=tmp_path / "later", name="later"))
+    assert capsys.readouterr().err == ""
+
+
+def test_masks_in_a_video_are_told_the_formats_that_work(tmp_path):
+    with pytest.raises(UserError, match=r"take0\.mp4 .*masks must be a folder of images"):
+        run(tmp_path, "videos", write_videos(tmp_path / "in"), "--masks", write_videos(tmp_path / "masks"))

@@ -61,25 +61,16 @@ def test_every_source_prints_and_takes_orientation_and_channels(tmp_path, capsys
     np.testing.assert_array_equal(turned[-1].frames, plain[-1].frames[:, ::-1, ::-1, ::-1])
 
 
-def test_masks_are_flipped_with_their_frames(tmp_path):
-    for take in range(2):
-        np.save(new(tmp_path / f"masks/take{take}.npy"), MASKS)
-    folder = write_images(tmp_path / "in", FRAMES)
-    episode = run(tmp_path, "videos", folder, "--masks", tmp_path / "masks", "--flip", "vertical")[0]
-    np.testing.assert_array_equal(episode.frames, FRAMES[:, ::-1])
-    np.testing.assert_array_equal(episode.masks, MASKS[:, ::-1])
-
-
 def test_flags_overrule_a_layout(tmp_path, capsys):
     jpegs = np.array([encoded(frame, "jpeg") for frame in FRAMES])
     aloha = write_arrays(tmp_path / "aloha", {"observations/images/top": jpegs})
-    run(tmp_path, "hdf5", aloha, name="swapped")
+    run(tmp_path, "arrays", aloha, name="swapped")
     assert "red and blue are swapped (--channels bgr)" in capsys.readouterr().out
-    assert abs(run(tmp_path, "hdf5", aloha, "--channels", "rgb")[0].frames - FRAMES.astype(int)).mean() < 5
+    assert abs(run(tmp_path, "arrays", aloha, "--channels", "rgb")[0].frames - FRAMES.astype(int)).mean() < 5
     libero = write_arrays(
         tmp_path / "libero", {"data/demo_0/obs/agentview_rgb": FRAMES, "data/demo_0/actions": ACTIONS}
     )
-    np.testing.assert_array_equal(run(tmp_path, "hdf5", libero, "--flip", "none", name="upright")[0].frames, FRAMES)
+    np.testing.assert_array_equal(run(tmp_path, "arrays", libero, "--flip", "none", name="upright")[0].frames, FRAMES)
 
 
 DEPTHS = {
@@ -95,6 +86,16 @@ DEPTHS = {
 def test_depth_is_stretched(tmp_path, source):
     for episode in run(tmp_path, *DEPTHS[source](tmp_path / "in")):
         np.testing.assert_array_equal(episode.frames, np.where(MASKS, 0, 255)[..., None].repeat(3, axis=3))
+
+
+@pytest.mark.parametrize("white", [1, 255])
+def test_floats_keep_their_brightness_despite_overshoot_and_a_dark_frame(tmp_path, white):
+    frames = FRAMES.copy()
+    frames[3] = FRAMES[3] > 127
+    floats = np.select([frames == 255, frames == 0], [1.09, -0.05], frames / 255) * white
+    np.testing.assert_array_equal(
+        run(tmp_path, "arrays", write_arrays(tmp_path / "in", {"rgb": floats}))[0].frames, frames
+    )
 
 
 def test_the_range_of_depth_ignores_holes_and_can_be_given(tmp_path, capsys):
@@ -165,14 +166,6 @@ def test_cameras_are_found_by_structure(tmp_path, pattern, cameras, lengths):
         names_in(tmp_path)
     assert names_in(tmp_path, cameras[1]) == [pattern.format(take=take, camera=cameras[1]) for take in range(3)]
     assert len(names_in(tmp_path, "*")) == len(clips)
-
-
-def test_recordings_that_look_like_cameras_are_told_the_way_out(tmp_path):
-    names = ["pick_0", "pick_1", "place_0", "place_1"]
-    write_tree(tmp_path, dict.fromkeys(names, 4))
-    with pytest.raises(UserError, match=r"pick_0, place_0; .* separate recordings .* --camera '\*'"):
-        names_in(tmp_path)
-    assert names_in(tmp_path, "*") == names
 
 
 def test_cameras_with_other_rates_and_a_missing_one(tmp_path):

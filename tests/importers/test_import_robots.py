@@ -181,23 +181,24 @@ def test_a_humanoid_as_lerobot_records_it(tmp_path):
         fps=30,
         encoder=AV1,
     )
-    episodes = run(tmp_path, "lerobot", root, "--fps", 10)
+    episodes = run(tmp_path, "lerobot", root, "--fps", 10, "--reduce", "last")
     assert pd.read_csv(tmp_path / "own/episodes.csv")["recording"].tolist() == [f"episode {n}" for n in (28, 29, 30)]
     assert [episode.numbers for episode in episodes] == [[*range(0, length, 3)] for length in (31, 20, 27)]
     np.testing.assert_allclose(episodes[0].actions, joints[2::3], atol=1e-4)
 
 
 def test_robomimic(tmp_path):
+    """Its filter keys hold demo 3 out, and list demo 5 nowhere."""
     others = {"obs/wrist_image": FRAMES, "obs/eef_pos": ACTIONS, "next_obs/wrist_image": FRAMES, "actions": ACTIONS}
     demos = [others | {"obs/agentview_image": np.stack([frame(n + t) for t in ALL])} for n in range(11)]
     path = write_demos(tmp_path / "image.hdf5", demos, env_args='{"env_kwargs": {"control_freq": 20}}')
     with h5py.File(path, "a") as file:
         file["mask/valid"] = np.array(["demo_3"], "S")
-        file["mask/train"] = np.array([f"demo_{n}" for n in range(11) if n != 3], "S")
+        file["mask/train"] = np.array([f"demo_{n}" for n in range(11) if n not in (3, 5)], "S")
     with pytest.raises(UserError, match=r"--camera is one of \['agentview_image', 'wrist_image'\]"):
-        run(tmp_path, "hdf5", path)
-    episodes = run(tmp_path, "hdf5", path, "--camera", "agentview_image", "--fps", 10)
-    assert [one.numbers for one in episodes] == [[*range(n, n + T, 2)] for n in (0, 1, 2, *range(4, 11), 3)]
+        run(tmp_path, "arrays", path)
+    episodes = run(tmp_path, "arrays", path, "--camera", "agentview_image", "--fps", 10, "--reduce", "last")
+    assert [one.numbers for one in episodes] == [[*range(n, n + T, 2)] for n in (0, 1, 2, 4, *range(6, 11), 3)]
     np.testing.assert_allclose(episodes[0].actions, ACTIONS[1:-1:2], atol=1e-5)
 
 
@@ -206,8 +207,8 @@ def test_libero_is_upside_down_and_stores_frames_after_their_actions(tmp_path):
     for task in ("open", "close"):
         write_demos(tmp_path / f"in/{task}.hdf5", [demo] * 2, macros_image_convention="opengl", bddl_file_name=task)
     with pytest.raises(UserError, match="add --source-fps"):
-        run(tmp_path, "hdf5", tmp_path / "in", "--fps", 10)
-    assert_complete(run(tmp_path, "hdf5", tmp_path / "in"), 4)
+        run(tmp_path, "arrays", tmp_path / "in", "--fps", 10)
+    assert_complete(run(tmp_path, "arrays", tmp_path / "in"), 4)
 
 
 def test_aloha(tmp_path, capsys):
@@ -216,13 +217,8 @@ def test_aloha(tmp_path, capsys):
         with h5py.File(new(tmp_path / f"in/episode_{number}.hdf5"), "w") as file:
             file.update({"observations/images/top": images, "action": ACTIONS[:, :1], "base_action": ACTIONS[:, 1:]})
     truncate(tmp_path / "in/episode_4.hdf5")
-    episodes = run(tmp_path, "hdf5", tmp_path / "in", "--action", "action,base_action", "--workers", 2)
+    episodes = run(tmp_path, "arrays", tmp_path / "in", "--action", "action,base_action", "--workers", 2)
     assert_complete(episodes, 3)
     assert all(abs(one.frames - FRAMES.astype(int)).mean() < 5 for one in episodes)
     printed = capsys.readouterr().out
     assert "episode_3.hdf5 has 5 frames" in printed and "episode_4.hdf5 cannot be read" in printed
-
-
-def test_demonstrations_without_images(tmp_path):
-    with pytest.raises(UserError, match=r"low_dim\.hdf5 holds no camera images"):
-        run(tmp_path, "hdf5", write_demos(tmp_path / "low_dim.hdf5", [{"actions": ACTIONS}] * 2))

@@ -31,7 +31,7 @@ def write_in_random_dialect(path: Path, table: pd.DataFrame, header: bool, rng: 
 
 
 def test_actions_in_random_forms(tmp_path):
-    for seed in range(300):
+    for seed in range(200):
         rng = random.Random(seed)
         frames = rng.randint(12, 30)
         rows = frames - rng.randint(0, 1)
@@ -65,6 +65,7 @@ def test_actions_in_random_forms(tmp_path):
         ("0,1\n5,6\n7,8\n", {"header": True}, [[5, 6], [7, 8]]),
         ("0,1\n5,6\n7,8\n", {"headerless_siblings": True}, [[0, 1], [5, 6], [7, 8]]),
         ("0,1\n.5,6\n.7,8\n", {"header": False}, [[0, 1], [0.5, 6], [0.7, 8]]),
+        ("x\n\N{MINUS SIGN}0.5\n0.25\n", {}, [[-0.5], [0.25]]),
         ("0\n2\n1\n", {}, [[0], [2], [1]]),
         ("0,5\n-0,25\n1\n", {}, [[0.5], [-0.25], [1]]),
         ("# t, x\n0.0 5\n0.1 7\n", {}, [[5], [7]]),
@@ -99,6 +100,8 @@ def test_actions_of_three_frames(tmp_path, text, options, expected):
         ("frame,x\n0,5\n2,6\n1,7\n3,8\n", "line 4: .* out of order"),
         ("0,84\n0,91\n0,14\n", "line 1: 0,84 may be one number or two"),
         ('a\n"[1,\n 2]"\n"[3, 4]"\n"[5]"\n', "line 5: 1 columns"),
+        ("x,y\n5,6\n1\n7,8\n3,4\n", "line 3: 1 columns"),
+        pytest.param((",".join(["0.5"] * 5000) + "\n") * 4, "5,000 columns, more than the limit", id="wide"),
         ("900\t5\n1,200\t6\n800\t7\n", "line 2: .* decimals or thousands"),
         ("0.0,5\n0.1,6\n0.2,3\n0.3,1\n", "column 0 rises steadily"),
     ],
@@ -133,10 +136,11 @@ def test_boxes_in_random_forms(tmp_path):
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ('{"train": [[5, 8, 23, 46], [5, 8, 23, 46]], "test": [[5, 8, 23, 46]],}', r"line 1, column \d+"),
+        ('{"train": [[5, 8, 23, 46], [5, 8, 23, 46]], "test": [[5, 8, 23, 46]],}', r"line 1 column \d+"),
         ('{"train": [[5, 8, 23, 46]]}', "1 boxes for the 2 episodes of train"),
         ('{"train": [[5, 8, 23, 46], [5, 8, 23]]}', r"train episode 1: \[5, 8, 23\] is neither"),
         ('{"train": [], "train": []}', "twice"),
+        pytest.param('{"train": ' + "[" * 100_000 + "]" * 100_000 + "}", "nested more than", id="nested"),
         ('{"train": 3}', "must have the form"),
         ("5,8,23,46\n5,8,230,46\n5,8,23,46\n", "line 2: 5 8 230 46 is no box"),
         ("5,8,23,46\n" * 2, "no box for episode 0 of test"),

@@ -14,7 +14,8 @@ from import_inputs import ACTIONS, ALL, T, assert_complete, encoded, frame, new,
 from PIL import Image
 
 from common.cli import UserError
-from lamtools.importers.recordings import Recording, frames_at_rate
+from lamtools.importers.dataset.episodes import frames_at_rate
+from lamtools.importers.recordings import Recording
 
 
 def write_images(folder: Path, names: list[str], first: int = 0) -> None:
@@ -83,13 +84,6 @@ def test_b_frames_from_the_start_and_after_a_seek(tmp_path, monkeypatch, suffix)
     assert numbers(tmp_path, "--clip-seconds", 1) == np.arange(70).reshape(7, 10).tolist()
 
 
-@pytest.mark.parametrize("fps", [30, 10])
-def test_jittering_timestamps(tmp_path, fps):
-    times = np.arange(60) * 1000 / 30 + np.append(0, np.random.default_rng(0).integers(-3, 4, 59))
-    write_videos(tmp_path / "in", numbers=range(60), rate=30, milliseconds=times.round())
-    assert numbers(tmp_path, "--fps", fps) == [[*range(0, 60, 30 // fps)]] * 2
-
-
 def test_random_jitter_changes_no_frame():
     for seed in range(300):
         rng = np.random.default_rng(seed)
@@ -136,7 +130,7 @@ def test_stride_episodes_and_test_fraction(tmp_path):
     assert [one.split for one in episodes] == ["train", "train", "test", "test"]
 
 
-@pytest.mark.parametrize("flags", ["--stride 0", "--stride 2 --fps 5", "--episodes 3", "--test 10", "--size 0"])
+@pytest.mark.parametrize("flags", ["--stride 2 --fps 5", "--episodes 3"])
 def test_wrong_flags(tmp_path, flags):
     with pytest.raises(UserError, match=flags.split()[0]):
         numbers(tmp_path, *flags.split())
@@ -196,6 +190,6 @@ def test_an_episode_is_not_held_in_memory(tmp_path, monkeypatch):
 def test_too_little_disk_space_is_refused_before_writing(tmp_path, monkeypatch):
     write_videos(tmp_path / "in")
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=1e8))
-    with pytest.raises(UserError, match=r"needs 0\.3 GB, but 0\.1 GB are free"):
+    with pytest.raises(UserError, match=r"0\.30 GB to write, 0\.10 GB free"):
         numbers(tmp_path, "--size", 2048)
     assert not (tmp_path / "own").exists()

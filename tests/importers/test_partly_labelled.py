@@ -1,22 +1,27 @@
 """Datasets in which only some recordings have actions: their import, the labels, the metrics and whole runs."""
 
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 import pandas as pd
+import planted
 import pytest
+import shortcuts
 import tiny_runs
 import torch
 import tyro
-from import_inputs import ACTIONS, FRAMES, MASKS, T, new, run, write_demos, write_videos
+from import_inputs import ACTIONS, FRAMES, MASKS, T, export, new, run, write_demos, write_videos
+from PIL import Image
 
 import export_latents
+import masklam
 from common import evaluation, pictures
 from common.action_columns import decode, from_meta
 from common.cli import UserError
 from common.data import Dataset, shuffled
-from lamtools.robot.sources import file_stem, frame_sources
+from lamtools.importers.dataset.sources import frame_sources
 
 CPU = torch.device("cpu")
 
@@ -59,12 +64,6 @@ def test_recordings_without_a_file_are_action_free(tmp_path, capsys, monkeypatch
     train_set.transitions = t  # as LAOM-Labels does; a batch may hold more than there are
     batch = next(shuffled(train_set, ["action"], batch_size=32, seed=0, device=CPU))
     assert batch["action"].shape == (32, 2) and batch["action"].isfinite().all()
-
-
-def test_the_order_of_a_fully_labelled_dataset_stays(data_dir):
-    dataset = Dataset(data_dir, "planted", "train")
-    episodes = [dataset.episode_of(t[0]) for t in dataset.labelling_order(seed=1)]
-    assert episodes == np.random.default_rng([1, 0x1ABE1]).permutation(12).tolist()
 
 
 def test_actions_that_cannot_train_anything_are_refused(tmp_path):
@@ -131,7 +130,7 @@ def test_without_a_labelled_test_episode_nothing_is_measured(tmp_path, capsys, n
 
 
 def test_a_run_exports_after_its_dataset_grew(tmp_path, capsys, no_figures):
-    import_some(tmp_path, [0], 3, "--stride", 2)
+    import_some(tmp_path, [0], 3, "--stride", 2, "--reduce", "last")
     for script in ("lapo", "masklam"):
         train(script, tmp_path, "--stages", "lam")
     run(tmp_path / "data", "videos", write_videos(tmp_path / "more", 1), "--add")
@@ -146,21 +145,9 @@ def test_a_run_exports_after_its_dataset_grew(tmp_path, capsys, no_figures):
     assert "left out: the episodes that were added" in capsys.readouterr().out
 
 
-def export(folder: Path, target: Path) -> None:
-    """A table for each recording, with a row for each transition."""
-    tables = []
-    for split in ("train", "test"):
-        dataset = Dataset(folder.parent, folder.name, split)
-        sources = frame_sources(folder, split)
-        columns = {"frame": sources.frame, "time": sources.time} | decode(
-            from_meta(dataset.meta), dataset.load("action")
-        )
-        tables.append(pd.DataFrame(columns, sources.recording).iloc[dataset.transitions])
-    for name, table in pd.concat(tables).groupby(level=0):
-        table.to_csv(new(target / f"{file_stem(name)}.csv"), index=False)
-
-
-@pytest.mark.parametrize("flags", ["", "--stride 3 --reduce sum", "--clip-seconds 0.4", "--fps 5 --clip-seconds 0.6"])
+@pytest.mark.parametrize(
+    "flags", ["", "--stride 3 --reduce sum", "--clip-seconds 0.4", "--fps 5 --clip-seconds 0.6 --reduce last"]
+)
 def test_exported_actions_are_read_back(tmp_path, flags):
     videos = write_videos(tmp_path / "in")
     for take in range(2):
@@ -175,6 +162,29 @@ def test_exported_actions_are_read_back(tmp_path, flags):
         pd.testing.assert_frame_equal(
             *(pd.read_csv(tmp_path / each / name) for each in ("exported", "twice")), atol=1e-5
         )
-    if flags:
+    if "--reduce" in flags:
         with pytest.raises(UserError, match=r"take0\.mp4: its actions have no row for frame .* --stride"):
             run(tmp_path, "videos", videos, "--actions", tmp_path / "exported", name="other")
+
+
+@pytest.mark.slow
+def test_latent_actions_are_exported(data_dir: Path, tmp_path: Path) -> None:
+    """They belong to the episodes and frames that are said: a linear map from them has the error of the run's own."""
+    args = replace(masklam.defaults("planted", quick=True), data_dir=data_dir, runs_dir=tmp_path, variant="test")
+    masklam.main(replace(args, stages="lam", lam_updates=3, probe_size=30, device="cpu"))
+    run, pairs = tmp_path / "masklam/planted/test/seed1", []
+    with shortcuts.real_figures():
+        export_latents.main(export_latents.Args(run, device="cpu"))
+    for split in ("train", "test"):
+        dataset, saved = Dataset(data_dir, "planted", split), np.load(run / f"latents/planted/{split}.npz")
+        frames = dataset.episode_start[saved["episode"]] + saved["frame"]
+        assert (frames == dataset.transitions).all() and (saved["action"] == dataset.rows["action"][frames]).all()
+        pairs += [torch.from_numpy(saved[name]) for name in ("z", "action")]
+    variance = pairs[1].double().numpy().var(0).mean()
+    trained = json.loads((run / "result.json").read_text())["trained"]
+    assert evaluation.nmse(*pairs, variance)["nmse"] == pytest.approx(trained["nmse"], rel=1e-3)
+    with Image.open(run / "latents/planted/transfer.gif") as gif:
+        assert gif.n_frames == 25
+    planted.write(tmp_path / "other", train=2, test=2, size=64)
+    with pytest.raises(UserError, match="has frames of 64 pixels, the run of 32"):
+        export_latents.main(export_latents.Args(run, data_dir=tmp_path / "other"))

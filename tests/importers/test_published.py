@@ -144,10 +144,11 @@ def test_the_advised_flag_drops_stale_first_frames_with_their_actions(load):
 
 
 @pytest.mark.parametrize("kind", ["arrays", "videos", "lerobot"])
-def test_ros_bags_and_mcap_are_named(load, kind):
+def test_formats_without_a_reader_are_named(load, kind):
     inputs.ros_bags(HERE)
-    for source, name in (("bags/take.bag", "ROS 1 bag"), ("bags", "ROS 1 bag"), ("bags/take", "MCAP file")):
-        with pytest.raises(UserError, match=f"{name}, which has no reader here; export"):
+    inputs.made(Path("rlds/1.0.0/bridge-train.tfrecord-00000-of-00001")).touch()
+    for source, name in {"bags/take.bag": "ROS 1", "bags": "ROS 1", "bags/take": "MCAP", "rlds": "RLDS"}.items():
+        with pytest.raises(UserError, match=f"{name} .*, which has no reader here; "):
             load(f"{kind} {source}")
 
 

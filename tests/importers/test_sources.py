@@ -7,10 +7,9 @@ import numpy as np
 import pytest
 from import_inputs import ACTIONS, FRAMES, run, write_demos, write_lerobot, write_videos
 
-from common import media
 from common.cli import UserError
 from lamtools.importers.dataset.sources import frame_sources
-from lamtools.robot.sources import dataset_frame, file_stem
+from lamtools.robot.sources import dataset_frame
 
 
 def write_source(folder, kind):
@@ -25,11 +24,11 @@ def write_source(folder, kind):
     return folder / "in"
 
 
-@pytest.mark.parametrize("kind", ["videos", "lerobot", "hdf5"])
+@pytest.mark.parametrize("kind", ["videos", "lerobot", "arrays"])
 @pytest.mark.parametrize("flags", [("--fps", 5), ("--stride", 2)])
 def test_frame_numbers_and_times(tmp_path, kind, flags):
     source = write_source(tmp_path, kind)
-    episodes = run(tmp_path, kind, source, *flags, "--clip-seconds", 0.6, "--test", 0.5)
+    episodes = run(tmp_path, kind, source, *flags, "--clip-seconds", 0.6, "--test", 0.5, "--reduce", "last")
     shown = np.array([number for episode in episodes if episode.split == "test" for number in episode.numbers])
     assert shown[0] == 6  # the split begins in the middle of a recording
 
@@ -52,30 +51,13 @@ def test_simulated_episodes_are_their_own_recordings(data_dir):
     assert sources.recording[sources.frame == 0].tolist() == [f"test/0000{episode}" for episode in range(4)]
 
 
-def test_the_released_name_is_still_there():
-    from lamtools.robot.sources import frame_sources as released
-
-    assert released is frame_sources
-
-
-def test_file_stems():
-    assert [*map(file_stem, ["day1/a.MP4", "take1.5", "episode 3"])] == ["day1/a", "take1.5", "episode 3"]
-
-
 @pytest.mark.parametrize("flags", ["", "--fit pad --flip both", "--fit squash --channels bgr --flip none"])
 def test_a_camera_frame_becomes_the_stored_one(tmp_path, flags):
     frames = np.random.default_rng(0).integers(0, 256, (12, 30, 51, 3), np.uint8)
     demos = [{"obs/cam": frames, "actions": ACTIONS}] * 2
     write_demos(tmp_path / "in.hdf5", demos, macros_image_convention="opengl")
-    episodes = run(tmp_path, "hdf5", tmp_path / "in.hdf5", "--size", 16, *flags.split())
+    episodes = run(tmp_path, "arrays", tmp_path / "in.hdf5", "--size", 16, *flags.split())
     meta = json.loads((tmp_path / "own/meta.json").read_text())
     np.testing.assert_array_equal(dataset_frame(frames[3], meta), episodes[0].frames[3])
     with pytest.raises(UserError, match="not float64"):
         dataset_frame(frames[3] / 255, meta)
-
-
-def test_a_user_error_is_an_exception_and_keeps_its_words(tmp_path):
-    with pytest.raises(Exception, match=r"^as it was$") as caught, media.naming(tmp_path):
-        raise UserError("as it was")
-    assert isinstance(caught.value, SystemExit)
-    assert caught.value.code == "as it was"

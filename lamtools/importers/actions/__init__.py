@@ -5,19 +5,26 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from pathlib import Path
+from pathlib import Path, PureWindowsPath
 
 import numpy as np
 
 from common.cli import UserError
 from common.media import naming
-from lamtools.importers.actions.choice import CHOOSE, NOT_ACTIONS, action_columns, select
-from lamtools.importers.actions.clock import Log, Timing, find_clock, place_rows
-from lamtools.importers.actions.events import refuse_key_events
-from lamtools.importers.actions.exports import Exported, unescaped
-from lamtools.importers.actions.merging import shifted
-from lamtools.importers.actions.tables import NUMBER, Table, column_name, read_table
+from lamtools.importers.actions.choice import (
+    CHOOSE,
+    NOT_ACTIONS,
+    ChoiceError,
+    action_columns,
+    refuse_key_events,
+    select,
+)
+from lamtools.importers.actions.clock import BY_POSITION, Log, Timing, find_clock, place_rows
+from lamtools.importers.actions.exports import Exported
+from lamtools.importers.actions.tables import MAX_COLUMNS, NUMBER, Table, column_name, read_table
+from lamtools.robot.sources import unescaped
 
+IMAGE_NAME = re.compile(r".*\.(png|jpe?g|bmp|webp|tiff?|p[pg]m)", re.IGNORECASE)
 SUFFIXES = (".npy", ".csv", ".tsv", ".txt")
 
 
@@ -27,10 +34,12 @@ class Actions:
     names: list[str] | None = None
     notes: list[str] = field(default_factory=list)  # what was inferred, for the user to check
     titles: list[str] | None = None  # the names as the source writes them
-    left_out: list[str] = field(default_factory=list)  # the names of a table's other columns
+    left_out: set[str] = field(default_factory=set)  # the names of a table's other columns
+    lines: np.ndarray | None = None  # of a table: the line of each row
     frames: np.ndarray | None = None  # those that have a row, if not all do; `values` repeats rows for the others
     log: Log | None = None  # when its rows apply, if they are matched to the frames by time
     logged: np.ndarray | None = None  # bool (frames - 1,): the transitions that have an action, unless all do
+    is_whole: bool = False  # of a table: whether its numbers are written as integers
 
 
 def as_matrix(array: np.ndarray) -> np.ndarray:
@@ -57,6 +66,11 @@ def is_damaged(action: np.ndarray) -> np.ndarray:
     return ~finite & (finite.any(axis=0) | ~finite.any())
 
 
+def check_width(path: Path, width: int) -> None:
+    if width > MAX_COLUMNS:
+        raise ChoiceError(f"{path} has {width:,} action columns, more than the limit of {MAX_COLUMNS:,}; {CHOOSE}")
+
+
 def join_arrays(
     path: Path, arrays: Mapping[str, np.ndarray], columns: Sequence[str], names: Mapping[str, list[str]] | None = None
 ) -> Actions:
@@ -72,18 +86,20 @@ def join_arrays(
         chosen = select(path, columns, [*map(column_name, titles)], len(titles))
         values = values[:, chosen]
         titles = [titles[column] for column in chosen]
+    check_width(path, len(titles))
     return Actions(values, [*map(column_name, titles)], titles=titles)
 
 
 def load_actions(
     path: Path,
-    frames: int | None = None,
+    frames: int,
     times: np.ndarray | None = None,
     columns: Sequence[str] = (),
     header: bool | None = None,
     headerless_siblings: bool = False,
     timing: Timing | None = None,
     exported: Exported | None = None,
+    images: Sequence[str] = (),
 ) -> Actions:
     """The actions of a recording, checked against its number of frames.
 
@@ -92,29 +108,30 @@ def load_actions(
     header: whether a first row of numbers is a header; by default inferred.
     headerless_siblings: whether other tables of the same import start with data.
     exported: the table's entry in the index of an export.
+    images: the file names of the frames, which the table's rows may refer to.
     """
     timing = timing or Timing()
     if path.suffix.lower() == ".npy":
         actions = from_array(path, columns)
         check_row_count(path, len(actions.values), frames, timing, "save them as a table with a column of times")
-        for row, column in np.argwhere(is_damaged(actions.values[: (frames or len(actions.values)) - 1]))[:1]:
-            raise not_finite(path, f"row {row}", actions.titles[column] if actions.titles else column)
-        return by_position(actions, frames, timing.shift)
+        return by_position(path, actions, frames, timing.shift)
 
     table = read_table(path, NOT_ACTIONS, words=True, header=header)
     notes: list[str] = []
     if header is None:
         header = has_numbered_header(table, frames, headerless_siblings, notes)
-    if header and table.names is None and len(table.rows) > 1:
-        del table.rows[0]
+    if header and table.names is None and len(table) > 1:
+        table = table[1:]
+    if images and timing.column != "none":
+        table = in_image_order(table, images, notes)
     numbers = frames_of_rows(table, frames)
-    if exported and frames and (table.names or [])[:2] == ["frame", "time"]:
+    if exported and (table.names or [])[:2] == ["frame", "time"]:
         if timing != Timing():
             notes.append("exported rows belong to their frames already, and are not shifted or matched by time")
         chosen = select(path, columns, table.names, table.width) if columns else [*range(2, table.width)]
         if numbers is None:
-            check_row_count(path, len(table.rows), frames, Timing(), "export them again")
-        actions = by_frame(from_table(table, chosen, notes, frames - 1), frames, numbers)
+            check_row_count(path, len(table), frames, Timing(), "export them again")
+        actions = by_frame(path, from_table(table, chosen, notes), frames, numbers)
         return replace(actions, logged=exported.covers(frames))
 
     clock = find_clock(table, timing.column, is_optional=bool(columns))
@@ -130,20 +147,42 @@ def load_actions(
             refuse_key_events(table, chosen)
     if log and times is not None:
         return by_time(table, chosen, notes, log, times - times[0], timing.shift)
-    if frames and numbers is not None:
+    if numbers is not None:
         if timing.shift:
             raise UserError(f"{path} names the frame of each row, so it takes no --action-shift")
-        return by_frame(from_table(table, chosen, notes, frames - 1), frames, numbers)
+        return by_frame(path, from_table(table, chosen, notes), frames, numbers)
     remedy = "--source-fps lets them be matched by time" if clock else "--time-column matches them by time"
-    check_row_count(path, len(table.rows), frames, timing, remedy)
-    actions = from_table(table, chosen, notes, (frames or len(table.rows)) - 1)  # the last frame's action is not used
-    if len(table.gaps) == 1 and len(table.rows) + 1 == frames:
+    check_row_count(path, len(table), frames, timing, remedy)
+    if len(table.gaps) == 1 and len(table) + 1 == frames:
         raise UserError(f"{path}, line {table.gaps[0]}: this empty row may be a missing action; fill or delete it")
-    return by_position(actions, frames, timing.shift)
+    return by_position(path, from_table(table, chosen, notes), frames, timing.shift)
 
 
-def not_finite(path: Path, place: str, column: str | int) -> UserError:
-    return UserError(f"{path}, {place}: an action is missing or not finite, in column {column}; {CHOOSE}")
+def in_image_order(table: Table, images: Sequence[str], notes: list[str]) -> Table:
+    """The rows in the order of the frames, if a column names each row's image. Only the last image may lack a row."""
+    column = next((column for column, cell in enumerate(table.cells[0]) if IMAGE_NAME.fullmatch(cell)), None)
+    if column is None:
+        return table
+    frame_of = {PureWindowsPath(name).stem: frame for frame, name in enumerate(images)}
+    frames = np.array([frame_of.get(PureWindowsPath(cell).stem, -1) for cell in table.column(column)])
+    if (frames < 0).all():  # those of another camera
+        return table
+    for row in np.flatnonzero(frames < 0)[:1]:
+        raise table.error(row, f"the recording has no image {table.cells[row, column]}; {BY_POSITION}")
+    missing = np.setdiff1d(np.arange(len(images) - 1), frames)
+    if len(missing) and len(images) - len(table) in (0, 1):  # any other number of rows is matched by its clock
+        raise UserError(f"{table.path} has no row for the image {images[missing[0]]}; {BY_POSITION}")
+    notes.append(f"rows are ordered by the images that they name; {BY_POSITION}")
+    return table[np.argsort(frames, kind="stable")]
+
+
+def check_complete(path: Path, actions: Actions, rows: slice) -> None:
+    """Refuses a missing value in the rows that are used. An array's wholly empty columns are left out later."""
+    values = actions.values[rows]
+    for row, column in np.argwhere(is_damaged(values) if actions.lines is None else ~is_finite(values))[:1]:
+        place = f"row {rows.start + row}" if actions.lines is None else f"line {actions.lines[rows.start + row]}"
+        name = actions.titles[column] if actions.titles else column
+        raise UserError(f"{path}, {place}: an action is missing or not finite, in column {name}; {CHOOSE}")
 
 
 def fits_frames(rows: int, frames: int, shift: int) -> bool:
@@ -151,38 +190,48 @@ def fits_frames(rows: int, frames: int, shift: int) -> bool:
     return frames - rows in (0, 1) or frames - (rows - max(shift, 0)) in (0, 1)
 
 
-def check_row_count(path: Path, rows: int, frames: int | None, timing: Timing, remedy: str) -> None:
+def check_row_count(path: Path, rows: int, frames: int, timing: Timing, remedy: str) -> None:
     """For rows that are matched to frames by position."""
     if timing.start is not None or timing.column not in (None, "none"):
         raise UserError(f"{path}: --log-start and --time-column need the times of its rows and of the frames; {remedy}")
-    if frames is not None and not fits_frames(rows, frames, timing.shift):
+    if not fits_frames(rows, frames, timing.shift):
         expected = f"expected {frames} or {frames - 1}"
         raise UserError(f"{path} has {rows} rows of actions for {frames} frames; {expected}, or else {remedy}")
 
 
-def from_table(table: Table, chosen: list[int], notes: list[str], used: int) -> Actions:
-    """The chosen columns. The first `used` rows must be complete; a later one is dropped if it is not."""
+def from_table(table: Table, chosen: list[int], notes: list[str]) -> Actions:
     names = [table.names[column] for column in chosen] if table.names else None
     titles = [unescaped(table.titles[column]) for column in chosen] if table.titles else None
-    values = table_values(table, chosen)
-    for row, column in np.argwhere(~is_finite(values))[:1]:
-        if row < used:
-            raise not_finite(table.path, f"line {table.rows[row].number}", (titles or chosen)[column])
-        values = values[:row]
-    if table.has_only_integers(chosen) and (abs(values) < 2**63).all():
-        values = values.astype(np.int64)
-    return Actions(values, names, notes, titles, [name for name in table.names or () if name not in (names or ())])
+    left_out = {*(table.names or ())} - {*(names or ())}
+    is_whole = table.has_only_integers(chosen)
+    return Actions(table_values(table, chosen), names, notes, titles, left_out, table.lines, is_whole=is_whole)
 
 
-def by_position(actions: Actions, frames: int | None, shift: int) -> Actions:
-    """Row t + shift becomes row t, if the rows fit the frames at all."""
-    if frames and shift and fits_frames(len(actions.values), frames, shift):
-        actions.values, actions.logged = shifted(actions.values, frames, shift)
+def used_rows(path: Path, actions: Actions, first: int, count: int) -> np.ndarray:
+    """`count` rows from `first` on, which must be complete, and the row after them if that is complete too."""
+    check_complete(path, actions, slice(first, first + count))
+    values = actions.values[first : first + count + 1]
+    if actions.lines is not None and not is_finite(values).all():
+        values = values[:count]
+    return values.astype(np.int64) if actions.is_whole and (abs(values) < 2**63).all() else values
+
+
+def by_position(path: Path, actions: Actions, frames: int, shift: int) -> Actions:
+    """Row t + shift becomes row t, if the rows fit the frames at all. Transitions without a row get the nearest."""
+    rows = len(actions.values)
+    if not actions.values.size or not fits_frames(rows, frames, shift):
+        return actions
+    first = min(max(shift, 0), rows - 1)
+    wanted = np.arange(frames - 1) + shift
+    actions.values = used_rows(path, actions, first, max(frames - 1 + min(shift, 0), 1))
+    if not (logged := (wanted >= 0) & (wanted < rows)).all():
+        actions.values, actions.logged = actions.values.take(wanted - first, axis=0, mode="clip"), logged
     return actions
 
 
-def by_frame(actions: Actions, frames: int, numbers: np.ndarray | None) -> Actions:
+def by_frame(path: Path, actions: Actions, frames: int, numbers: np.ndarray | None) -> Actions:
     """For a table that has rows only for the frames `numbers`; None stands for all."""
+    actions.values = used_rows(path, actions, 0, frames - 1)
     if numbers is not None:
         latest = np.searchsorted(numbers, np.arange(frames - 1), "right") - 1
         actions.values = actions.values[latest.clip(min=0)]
@@ -193,18 +242,19 @@ def by_frame(actions: Actions, frames: int, numbers: np.ndarray | None) -> Actio
 def by_time(table: Table, chosen: list[int], notes: list[str], log: Log, elapsed: np.ndarray, shift: int) -> Actions:
     """The rows that apply while the frames were taken. Row r + shift applies at the time of row r."""
     first = max(int(np.searchsorted(log.end, 0, "right")), -shift)
-    stop = min(int(np.searchsorted(log.start, elapsed[-1] - 1e-6)), len(table.rows) - shift)
+    stop = min(int(np.searchsorted(log.start, elapsed[-1] - 1e-6)), len(table) - shift)
     if first >= stop:
         raise UserError(f"{table.path} has too few rows for --action-shift {shift}")
-    actions = from_table(replace(table, rows=table.rows[first + shift : stop + shift]), chosen, notes, stop - first)
+    actions = from_table(table[first + shift : stop + shift], chosen, notes)
+    actions.values = used_rows(table.path, actions, 0, stop - first)
     actions.log = log[first:stop]
     actions.logged = actions.log.covers(elapsed)
     return actions
 
 
-def frames_of_rows(table: Table, frames: int | None) -> np.ndarray | None:
+def frames_of_rows(table: Table, frames: int) -> np.ndarray | None:
     """The frame of each row, if a table begins with the columns frame and time, as exports do, and skips frames."""
-    if frames is None or (table.names or [])[:2] != ["frame", "time"] or len(table.rows) >= frames - 1:
+    if (table.names or [])[:2] != ["frame", "time"] or len(table) >= frames - 1:
         return None
     numbers = table.numbers([0])[:, 0]
     is_right = (numbers % 1 == 0) & (np.diff(numbers, prepend=-1) > 0) & (numbers < frames)
@@ -218,7 +268,7 @@ def table_values(table: Table, columns: list[int]) -> np.ndarray:
     words = np.array([table.holds_words(column) for column in columns])
     if not words.any():
         return table.numbers(columns)
-    values = np.empty((len(table.rows), len(columns)), object)
+    values = np.empty((len(table), len(columns)), object)
     values[:, ~words] = table.numbers(np.array(columns)[~words].tolist())
     for place in np.flatnonzero(words):
         values[:, place] = [*map(unescaped, table.column(columns[place]))]
@@ -234,7 +284,9 @@ def from_array(path: Path, columns: Sequence[str]) -> Actions:
         if array.ndim > 2 and len(array) == 1:  # a batch of one
             array = array[0]
         values = as_matrix(array)
-    return Actions(values[:, select(path, columns, None, values.shape[1])] if columns else values)
+    values = values[:, select(path, columns, None, values.shape[1])] if columns else values
+    check_width(path, values.shape[1])
+    return Actions(values)
 
 
 def starts_with_data(path: Path) -> bool:
@@ -245,17 +297,16 @@ def starts_with_data(path: Path) -> bool:
     return table.names is None and not table.starts_with_column_numbers()
 
 
-def has_numbered_header(table: Table, frames: int | None, headerless_siblings: bool, notes: list[str]) -> bool:
+def has_numbered_header(table: Table, frames: int, headerless_siblings: bool, notes: list[str]) -> bool:
     """Whether the table starts with pandas' header 0,1,... and not with an action that looks like it."""
-    rows = len(table.rows)
+    rows = len(table)
     if not table.starts_with_column_numbers() or rows + 1 == frames:
         return False
     if rows - 1 == frames:
         return True
     # The number of rows allows both. pandas writes a decimal mark in every cell of a column of floats.
-    body = [table.cells(row) for row in range(1, min(rows, 1000))]
-    has_floats = any(all(re.search(r"[.,]|\de", cell) for cell in column if cell) for column in zip(*body))
-    first = table.rows[0].text
+    has_floats = any(all(re.search(r"[.,]|\de", cell) for cell in column if cell) for column in table.cells[1:1000].T)
+    first = table.separator.join(table.cells[0])
     if has_floats:
         notes.append(f"the first row, {first}, is taken as a header; if it is an action, add --action-header no")
         return True

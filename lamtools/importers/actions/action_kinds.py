@@ -159,7 +159,7 @@ def infer_columns(
         return [action[:length, place].astype(np.float64) for action, length in zip(actions, lengths)]
 
     levels = {place: np.unique(np.concatenate(numbers(place))) for place in range(len(names)) if not words[place]}
-    spans = [np.ptp(values) for values in levels.values()]
+    widest = max(map(np.ptp, levels.values()), default=0)
     # A sum or a mean of a gripper's commands is none that it takes.
     merges = dict.fromkeys(find_grippers(names, levels), "nonzero") if reduce != "last" else {}
     is_one_integer = len(names) == 1 and all(action.dtype.kind in "iub" for action in actions)
@@ -177,7 +177,7 @@ def infer_columns(
         elif is_one_integer and not override.limits and whole.min() < whole.max() and are_ids(whole):
             kind = "category"
         else:
-            kind = infer_kind(numbers(place), max(spans))
+            kind = infer_kind(numbers(place), widest)
             kind = "continuous" if override.limits and kind != "angle" else kind
         if words[place] and kind != "category":
             raise UserError(f"--action-kinds: {name} holds words, so it is a category")

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import itertools
 import re
+from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
+import pandas as pd
 
 from common.cli import UserError
 from lamtools.importers.actions.clock import TIME, Clock
@@ -24,7 +26,10 @@ OTHER = re.compile(
 NOT_ACTIONS = re.compile("|".join(pattern.pattern for pattern in (INDEX, TIME, OTHER)))
 ACTION = re.compile(r"actions?(_\w+|\d+)?")
 OBSERVATION = re.compile(r"(next_)?(obs|observation|state)s?(_\w+|\d+)?")  # no action beside a column that is named so
-DATE_OR_FILE = re.compile(r"\d{4}-\d\d-\d\d|\d:\d\d|\.(png|jpe?g)$")
+DATE_OR_FILE = re.compile(r"\d{4}-\d\d-\d\d|\d:\d\d|\.(png|jpe?g|bmp|webp|tiff?)$", re.IGNORECASE)
+PRESS = re.compile(r"[a-z_ ]*(press(ed)?|down|repeat|hold)|true|1|2", re.IGNORECASE)
+RELEASE = re.compile(r"[a-z_ ]*(released?|up)|false|0", re.IGNORECASE)
+KEY = re.compile(r"key|button|code")
 CHOOSE = "--action-columns selects the actions"
 
 
@@ -33,14 +38,17 @@ class ChoiceError(UserError):
 
 
 def select(path: Path, columns: Sequence[str], names: list[str] | None, width: int) -> list[int]:
+    """The places of the columns that --action-columns names. The name of a list stands for all its numbers."""
+    named, listed = defaultdict(list), defaultdict(list)
+    for place, name in enumerate(names or ()):
+        named[name].append(place)
+        listed[re.sub(r"_\d+$", "", name)].append(place)
     chosen = []
     for column in columns:
         if column.isdecimal() and int(column) < width:
             chosen.append(int(column))
-        elif names and column_name(column) in names:
-            chosen += [place for place, name in enumerate(names) if name == column_name(column)]
-        elif names and f"{column_name(column)}_0" in names:  # all numbers of a list
-            chosen += [place for place, name in enumerate(names) if re.fullmatch(rf"{column_name(column)}_\d+", name)]
+        elif places := named[column_name(column)] or listed[column_name(column)]:
+            chosen += places
         else:
             known = ", ".join(names) if names else f"0 to {width - 1}"
             raise ChoiceError(f"{path} has no column {column}, only {known}")
@@ -53,7 +61,7 @@ def action_columns(
     """All columns but those that number, time or describe the rows."""
     chosen: list[int] = []
     names_its_actions = any(map(ACTION.fullmatch, table.names or ()))
-    for column, cell in enumerate(table.cells(0)):
+    for column, cell in enumerate(table.cells[0]):
         name = table.names[column] if table.names else None
         if not name and not any(table.column(column)):
             continue
@@ -85,7 +93,7 @@ def action_columns(
 def is_counter(table: Table, column: int) -> bool:
     """Whether a column counts the rows, from any number on. A few rows of an action could do so by chance."""
     pairs = itertools.pairwise(table.column(column))
-    return len(table.rows) >= 8 and all(a.isdecimal() and b.isdecimal() and int(b) == int(a) + 1 for a, b in pairs)
+    return len(table) >= 8 and all(a.isdecimal() and b.isdecimal() and int(b) == int(a) + 1 for a, b in pairs)
 
 
 def check_order(table: Table, column: int, name: str) -> None:
@@ -124,3 +132,25 @@ def is_index_or_time(table: Table, column: int, times: np.ndarray | None, notes:
     if is_even:
         notes.append(f"column {column} rises steadily, but not as the video's time: it is taken as an action; {CHOOSE}")
     return False
+
+
+def refuse_key_events(table: Table, columns: list[int]) -> None:
+    """Refuses a log with a row for each press and release of a key, whose latest row does not tell what is held."""
+    names = table.names or [str(column) for column in range(table.width)]
+    keys = [column for column in columns if KEY.search(names[column]) or table.holds_words(column)]
+    cells = pd.DataFrame({column: table.column(column) for column in columns if keys})
+    releases = {column: cells[column].str.fullmatch(RELEASE) for column in cells}
+    presses = {column: cells[column].str.fullmatch(PRESS) for column in cells}
+    switches = [column for column in cells if (releases[column] | presses[column]).all()]
+    events = [column for column in cells if column in switches or table.holds_words(column)]  # also with move or scroll
+    events = [column for column in events if releases[column].any() and presses[column].any()]
+    for key, event in itertools.product(keys, events):
+        is_release = releases[event]
+        # A log of states has rows in which a key stays up. In one of events, each release follows a press.
+        was_down = presses[event].groupby(cells[key]).shift(fill_value=False)
+        if key not in switches and cells[key][is_release].nunique() > 1 and was_down[is_release].mean() > 0.8:
+            raise UserError(
+                f"{table.path}: columns {names[key]} and {names[event]} log presses and releases, so a row does not "
+                "tell which keys are held. Write a column for each key, with 1 while it is held and else 0; "
+                "--action-columns takes the rows as they are"
+            )

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 import numpy as np
+import pandas as pd
 
 from common.cli import UserError
 from lamtools.importers.actions.tables import NUMBER, Table, column_name
@@ -23,10 +24,7 @@ TIME = re.compile(
     rf"(t|ts|tv|(\w+_)?(time|timestamps?|stamp|time_from_start)|elapsed)(_({'|'.join(UNIT_WORDS.values())}))?"
     r"|ms|millis|micros|(milli|micro|nano|[mun])?(secs?|seconds)"
 )
-TIME_OF_DAY = re.compile(
-    r"(?P<first>\d\d?):(?P<second>\d\d)(:(?P<third>\d\d))?(?:[.,]|:(?=\d{3}))?(?P<fraction>\d*)"
-    r"\s*(?P<half>[ap]m)?\s*(?:utc|gmt)?(?:(?P<sign>[-+])(?P<hours>\d\d):?(?P<minutes>\d\d)?)?"
-)
+TIME_OF_DAY = re.compile(r"(\d\d?:\d\d(?::\d\d)?(?:[.,]\d+|:\d{3,})?\s*(?:[ap]m)?\s*(?:utc|gmt)?(?:[-+]\d\d:?\d*)?)")
 AMOUNT = re.compile(rf"(?P<number>{NUMBER.pattern})\s*(?P<unit>{'|'.join(UNIT_WORDS.values())})?")  # as in 20 ms
 UNIX_TIME = 1e9  # no action is that large
 MIN_STALL = 0.25  # seconds
@@ -76,35 +74,31 @@ class Log:
 # --- reading the clock ---
 
 
-def seconds_of_day(cell: str) -> tuple[float, float]:
-    """The time in a cell such as 2024-05-01T10:00:00.25+02:00, and the period after which it starts again.
+def seconds_of_day(cells: list[str]) -> np.ndarray:
+    """The times in cells such as 2024-05-01T10:00:00.25+02:00, counting on past midnight; NaN where there is none.
 
-    The date only matters at midnight, where the period replaces it. So it may be spelled in any way.
+    The date is not read, so it may be spelled in any way, and 01/02 is not ambiguous.
     """
-    match = TIME_OF_DAY.search(re.sub(r"(?<=\d{8})t(\d\d)(\d\d)(\d\d)", r" \1:\2:\3", cell.lower()))
-    if not match:
-        return np.nan, np.nan
-    fraction = float(f"0.{match['fraction']}")
-    if match["fraction"] and not match["third"]:  # spreadsheets show minutes and seconds
-        return 60 * int(match["first"]) + int(match["second"]) + fraction, 3600
-    hours = int(match["first"]) % 12 + 12 * (match["half"] == "pm") if match["half"] else int(match["first"])
-    minutes = 60 * hours + int(match["second"])
-    if match["sign"]:
-        minutes -= int(f"{match['sign']}1") * (60 * int(match["hours"]) + int(match["minutes"] or 0))
-    return 60 * minutes + int(match["third"] or 0) + fraction, 86400
+    texts = pd.Series(cells, dtype=object).str.lower()
+    texts = texts.str.replace(r"(?<=\d{8})t(\d\d)(\d\d)(\d\d)", r" \1:\2:\3", regex=True)
+    texts = texts.str.extract(TIME_OF_DAY)[0].fillna("?").str.replace(r"utc|gmt", "", regex=True)
+    texts = texts.str.replace(r",|:(?=\d{3})", ".", regex=True)
+    lacks_hours = texts.str.match(r"\d+:\d\d\.")  # as spreadsheets show minutes and seconds
+    texts = "1970-01-01 " + texts.mask(lacks_hours, "00:" + texts)
+    moments = pd.to_datetime(texts, format="mixed", errors="coerce", utc=True)
+    seconds = ((moments - pd.Timestamp(0, tz="UTC")) / pd.Timedelta(seconds=1)).to_numpy(np.float64, copy=True)
+    is_time = np.isfinite(seconds)
+    seconds[is_time] = np.unwrap(seconds[is_time] % 86400, period=3600 if lacks_hours.any() else 86400)
+    return seconds
 
 
 def read_clock(table: Table, column: int) -> Clock:
     """A column as a clock, with NaN in cells that hold no time."""
     title = table.titles[column] if table.titles else str(column)
-    cells = [*table.column(column)]
+    cells = table.column(column)
     first = next(filter(None, map(AMOUNT.fullmatch, cells)), None)
     if not first:
-        values, periods = np.array([*map(seconds_of_day, cells)]).T
-        is_time = np.isfinite(values)
-        if is_time.any():
-            values[is_time] = np.unwrap(values[is_time], period=periods[is_time].min())
-        return Clock(title, (column,), values, "s")
+        return Clock(title, (column,), seconds_of_day(cells), "s")
     amounts = map(AMOUNT.fullmatch, cells)
     values = np.array([float(amount["number"].replace(",", ".")) if amount else np.nan for amount in amounts])
     words = re.findall(r"[^\W\d_]+", first["unit"] or title.lower())
@@ -127,7 +121,7 @@ def with_fraction(table: Table, clock: Clock) -> Clock:
 def candidates(table: Table) -> Iterator[Clock]:
     """The columns that are times by their name or form. A ROS header's comes before the time of arrival."""
     names = table.names or [""] * table.width
-    first = table.cells(0)
+    first = table.cells[0]
     for column in sorted(range(table.width), key=lambda column: "header" not in names[column]):
         cell = first[column]
         is_unix = column < 2 and not names[column].strip("0123456789") and re.match(r"\d{10}", cell)

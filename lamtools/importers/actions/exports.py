@@ -13,7 +13,6 @@ from common.media import naming
 from lamtools.robot.sources import file_stem
 
 INDEX = "exported_recordings.json"
-FORMULA = re.compile(r"'*[-+=@\t\r]")  # how a cell begins that a spreadsheet evaluates; or one that is escaped
 
 
 @dataclass(frozen=True)
@@ -45,12 +44,3 @@ def table_stem(recording: str) -> str:
     if match := re.fullmatch(r"(.*/)?episode (\d+)", recording):
         return f"{match[1] or ''}episode_{int(match[2]):06d}"
     return file_stem(recording)
-
-
-def escaped(text: str) -> str:
-    """With an apostrophe in front, if a spreadsheet would take it for a formula."""
-    return f"'{text}" if FORMULA.match(text) else text
-
-
-def unescaped(text: str) -> str:
-    return text.removeprefix("'") if FORMULA.match(text) else text

@@ -1,27 +1,32 @@
 """Text tables of numbers, lists of numbers and words, as scripts, loggers and spreadsheets write them.
 
-pandas must be told the separator, the decimal mark and the header row, and does not keep line numbers. This module
-detects the former and keeps the latter for error messages.
+pandas parses the rows, but must be told the separator and the first row, and keeps no line numbers for error messages.
+This module finds those.
 """
 
 from __future__ import annotations
 
 import codecs
 import csv
+import io
 import itertools
+import json
 import math
 import re
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from statistics import mode
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
+import pandas as pd
 
 from common.cli import UserError, refuse_pointer
 from common.media import naming
 
+MAX_COLUMNS = 4096  # of a table, and of the actions of any source
+ROW_END = "\x1e"  # a cell that marks where a row ends, since pandas fills short rows with empty cells
 SEPARATORS = (",", ";", "\t", "|", " ")  # in order of preference
 NUMBER = re.compile(r"[-+]?(\d+(\.\d*|,\d+)?|[.,]\d+)([eE][-+]?\d+)?")
 INTEGER = re.compile(r"[-+]?\d+|true|false", re.IGNORECASE)
@@ -40,6 +45,14 @@ MISSING = ("nan", "-nan", "na", "n/a", "#n/a", "none", "null")
 WORDS = {"true": 1.0, "false": 0.0, "inf": math.inf, "-inf": -math.inf} | dict.fromkeys(MISSING, math.nan)
 
 
+def as_windows_text(error: Any) -> tuple[str, int]:
+    """Reads bytes that are no UTF-8. A statistical detector would take some UTF-8 tables for a code page too."""
+    return error.object[error.start : error.end].decode("cp1252", "replace"), error.end
+
+
+codecs.register_error("windows", as_windows_text)
+
+
 class Line(NamedTuple):
     number: int
     text: str
@@ -47,27 +60,31 @@ class Line(NamedTuple):
 
 @dataclass
 class Table:
-    """Rows stay text until they are needed: as lists of cells, a million of them would take a gigabyte."""
+    """A table's cells as text. `len` counts its rows, and indexing selects some."""
 
     path: Path
     separator: str
-    width: int
-    names: list[str] | None  # of the columns, see `column_name`
-    rows: list[Line]
+    cells: np.ndarray  # (rows, width), in NumPy's compact StringDType
+    lines: np.ndarray  # int64 (rows,), the number of each row's line in the file
     gaps: list[int]  # line numbers of skipped rows whose cells are all empty
-    titles: list[str] | None = None  # the names as they are written
+    titles: list[str] | None  # of the columns, as they are written
+    names: list[str] | None  # the same after `column_name`
+
+    @property
+    def width(self) -> int:
+        return self.cells.shape[1]
+
+    def __len__(self) -> int:
+        return len(self.cells)
+
+    def __getitem__(self, rows: slice | np.ndarray) -> Table:
+        return replace(self, cells=self.cells[rows], lines=self.lines[rows])
 
     def error(self, row: int, cause: str) -> UserError:
-        return UserError(f"{self.path}, line {self.rows[row].number}: {cause}")
+        return UserError(f"{self.path}, line {self.lines[row]}: {cause}")
 
-    def cells(self, row: int) -> list[str]:
-        cells = split(self.rows[row].text, self.separator)
-        if len(cells) < self.width or any(cells[self.width :]):
-            raise self.error(row, f"{len(trimmed(cells))} columns, but the table has {self.width}")
-        return cells[: self.width]
-
-    def column(self, column: int) -> Iterator[str]:
-        return (self.cells(row)[column] for row in range(len(self.rows)))
+    def column(self, column: int) -> list[str]:
+        return self.cells[:, column].tolist()
 
     def holds_words(self, column: int) -> bool:
         """Whether a column holds names, as of keys, rather than numbers of which some are damaged."""
@@ -81,22 +98,19 @@ class Table:
 
     def starts_with_column_numbers(self) -> bool:
         """Whether the first row could be the header 0, 1, 2 ... that pandas gives to an array."""
-        return self.names is None and counts_columns(self.cells(0))
+        return self.names is None and counts_columns(self.cells[0].tolist())
 
     def has_only_integers(self, columns: Sequence[int]) -> bool:
-        rows = map(self.cells, range(len(self.rows)))
-        cells = (row[column].lower() for row in rows for column in columns)
+        cells = (cell.lower() for column in columns for cell in self.column(column))
         return all(INTEGER.fullmatch(cell) for cell in cells if cell and cell not in MISSING)
 
     def numbers(self, columns: Sequence[int]) -> np.ndarray:
         """float64 (rows, columns), NaN in empty cells."""
-        values = np.empty((len(self.rows), len(columns)))
+        values = np.empty((len(self), len(columns)))
         decimal_marks = set()
         doubtful: dict[str, tuple[int, str]] = {}  # by mark, the first cell in which it could separate thousands
-        for row in range(len(self.rows)):
-            cells = self.cells(row)
-            for place, column in enumerate(columns):
-                cell = cells[column]
+        for place, column in enumerate(columns):
+            for row, cell in enumerate(self.column(column)):
                 if NUMBER.fullmatch(cell):
                     values[row, place] = float(cell.replace(",", "."))
                     if THOUSANDS.fullmatch(cell):
@@ -117,22 +131,13 @@ class Table:
 
 
 def read_text(path: Path) -> str:
-    """The text of a file in UTF-8, UTF-16, UTF-32 or a Windows code page."""
+    """The text of a file in Unicode or a Windows code page. Digits are the same in all code pages."""
     refuse_pointer(path)
     with naming(path):
         data = path.read_bytes()
         if data.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
             raise ValueError("it is a workbook or an archive; save it as CSV")
-        if data.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
-            return data.decode("utf-32")
-        if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-            return data.decode("utf-16")
-        if 0 in data[:2]:
-            return data.decode("utf-16-le" if data[0] else "utf-16-be")
-        try:
-            return data.decode("utf-8-sig")
-        except UnicodeDecodeError:
-            return data.decode("cp1252", errors="replace")  # digits are the same in all code pages
+        return data.decode(json.detect_encoding(data), errors="windows")
 
 
 def split(text: str, separator: str) -> list[str]:
@@ -230,16 +235,15 @@ def header_candidates(above: list[Line], separator: str, width: int) -> Iterator
                 yield with_units if len(with_units) == width else cells
 
 
-def find_names(above: list[Line], separator: str, width: int, known: re.Pattern[str]) -> list[str] | None:
-    """The header among titles, comments and units: the last line of the right width with the most known names."""
+def find_titles(above: list[Line], separator: str, width: int, known: re.Pattern[str]) -> list[str] | None:
+    """The header among captions, comments and units: the last line of the right width with the most known names."""
 
-    def score(names: list[str]) -> tuple[bool, int]:
-        names = [name for name in names if name]
+    def score(titles: list[str]) -> tuple[bool, int]:
+        names = [*filter(None, map(column_name, titles))]
         has_units = 2 * sum(bool(BARE_UNIT.fullmatch(name)) for name in names) > len(names)
         return not has_units, sum(bool(known.fullmatch(name)) for name in names)
 
-    candidates = [[*map(column_name, cells)] for cells in header_candidates(above, separator, width)]
-    return max(candidates, key=score, default=None)
+    return max(header_candidates(above, separator, width), key=score, default=None)
 
 
 def pack_lists(text: str) -> str:
@@ -256,19 +260,30 @@ def pack_lists(text: str) -> str:
     return LIST.sub(pack, NUMPY_SCALAR.sub(r"\1", text)) if has_lists else text
 
 
-def unpack_lists(table: Table) -> None:
-    """Gives each number of a list a column: action becomes action_0, action_1."""
-    lists = [PACKED_LIST.fullmatch(cell) for cell in table.cells(0)]
-    if not any(lists):
-        return
-    suffixes = [[f"_{n}" for n in range(match[0].count("&"))] if match else [""] for match in lists]
-    if table.names and table.titles:
-        table.names = [name + suffix for name, each in zip(table.names, suffixes) for suffix in each]
-        table.titles = [title + suffix for title, each in zip(table.titles, suffixes) for suffix in each]
-    table.width = sum(map(len, suffixes))
-    for row, line in enumerate(table.rows):
-        text = PACKED_LIST.sub(lambda match: match[1].replace("&", table.separator), line.text)
-        table.rows[row] = Line(line.number, text)
+def parse_rows(path: Path, rows: list[Line], separator: str, width: int) -> np.ndarray:
+    """The cells, (rows, width), with one for each number of a list. UserError for a row of another width."""
+    texts = [PACKED_LIST.sub(lambda match: match[1].replace("&", separator), row.text) for row in rows]
+    texts = [(" ".join(text.split()) if separator == " " else text) + separator + ROW_END for text in texts]
+    longest = max(texts, key=lambda text: text.count(separator))
+    if (count := len(split(longest, separator)[1:])) > MAX_COLUMNS:
+        raise UserError(f"{path} has {count:,} columns, more than the limit of {MAX_COLUMNS:,}")
+    names = range(max(longest.count(separator), width) + 1)
+    options = {"dtype": object, "na_filter": False, "skipinitialspace": True, "chunksize": 1 + 10**6 // len(names)}
+    parts, lengths = [], []
+    with naming(path), pd.read_csv(io.StringIO("\n".join(texts)), sep=separator, names=names, **options) as chunks:
+        for chunk in chunks:
+            cells = chunk.to_numpy().astype(np.dtypes.StringDType())
+            is_end = cells == ROW_END
+            cells = np.strings.strip(cells)
+            is_filled = ((cells != "") & ~is_end)[:, width:]
+            surplus = (is_filled * np.arange(1, is_filled.shape[1] + 1)).max(axis=1)
+            lengths.append(np.minimum(is_end.argmax(axis=1), width) + surplus)
+            parts.append(cells[:, :width].copy())
+        if len(counts := np.concatenate(lengths)) != len(rows):
+            raise ValueError("a quoted cell spans several lines")
+    for row in np.flatnonzero(counts != width)[:1]:
+        raise UserError(f"{path}, line {rows[row].number}: {counts[row]} columns, but the table has {width}")
+    return np.concatenate(parts)
 
 
 def read_lines(path: Path) -> list[Line]:
@@ -311,6 +326,7 @@ def read_table(path: Path, known: re.Pattern[str], words: bool = False, header: 
     lines = read_lines(path)
     filled = [line for line in lines if not is_empty(line) and not is_comment(line)]
     sample = filled[len(filled) // 2 :][:100]
+    sample = sample[: 3 + 100_000 // len(sample[0].text)] if sample else []
     separator = find_separator(sample)
     if separator == "," and is_one_decimal_column(path, filled):
         separator = ";"
@@ -342,22 +358,24 @@ def read_table(path: Path, known: re.Pattern[str], words: bool = False, header: 
         while start and is_data(filled[start - 1], width):
             start -= 1
     for line in filled[:start]:  # the last columns may have names, but be mostly empty
-        cells = trimmed(split(line.text, separator))
+        count = len(pattern(line))
         is_header = line == filled[start - 1] or has_known_name(line)
-        if is_header and width < len(cells) <= len(split(filled[start].text, separator)):
-            width = len(cells)
+        if is_header and width < count <= len(split(filled[start].text, separator)):
+            width = count
 
     above = [line for line in lines if line.number < filled[start].number and not is_empty(line)]
-    names = find_names(above, separator, width, known)
-    if names is None and start and filled[start - 1].number + 1 == filled[start].number:
+    titles = find_titles(above, separator, width, known)
+    if titles is None and start and filled[start - 1].number + 1 == filled[start].number:
         last = filled[start - 1]
         if (count := len(pattern(last))) > 1 and separator != " ":
             raise UserError(f"{path}, line {last.number}: {count} column names, but the rows have {width} values")
-    candidates = header_candidates(above, separator, width)
-    titles = next((cells for cells in candidates if [*map(column_name, cells)] == names), None)
     top = above[-1].number if above else 0
     empty = [line for line in lines if top < line.number < filled[-1].number and is_empty(line)]
     gaps = [line.number for line in empty if line.text and len(split(line.text, separator)) >= width]
-    table = Table(path, separator, width, names, filled[start:], gaps, titles)
-    unpack_lists(table)
-    return table
+    rows = filled[start:]
+    lists = map(PACKED_LIST.fullmatch, [*split(rows[0].text, separator), *[""] * width][:width])
+    suffixes = [[f"_{n}" for n in range(match[0].count("&"))] if match else [""] for match in lists]
+    titles = titles and [title + suffix for title, each in zip(titles, suffixes) for suffix in each]
+    cells = parse_rows(path, rows, separator, sum(map(len, suffixes)))
+    numbers = np.array([row.number for row in rows])
+    return Table(path, separator, cells, numbers, gaps, titles, titles and [*map(column_name, titles)])

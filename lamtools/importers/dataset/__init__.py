@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import csv
-import io
 import math
-import shutil
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -16,73 +13,22 @@ import numpy as np
 from tqdm import tqdm
 
 from common.action_columns import Column
-from common.cli import UserError, atomic_path, in_processes, write_json
-from lamtools.importers.actions.clock import RESTS
+from common.cli import UserError, in_processes, require_room, write_json
 from lamtools.importers.dataset import content, resume
-from lamtools.importers.dataset.columns import with_columns
-from lamtools.importers.dataset.identity import MAX_NAMED
+from lamtools.importers.dataset.columns import normalise_actions, with_same_action_width
+from lamtools.importers.dataset.episodes import make_episodes
 from lamtools.importers.dataset.shards import check_mask_shape, has_actions_of, make_shard, starts_with
+from lamtools.importers.dataset.sources import LISTING_COLUMNS, write_listing
 from lamtools.importers.files import left_out
-from lamtools.importers.recordings import (
-    SPLITS,
-    Recording,
-    Settings,
-    assign_splits,
-    cut,
-    decoded,
-    normalise_actions,
-    with_same_action_width,
-)
+from lamtools.importers.recordings import SPLITS, Recording, Settings, decoded
+from lamtools.robot.sources import read_listing
 
 
 @dataclass
 class Plan:
     meta: dict[str, Any]
     shards: dict[Path, list[Recording]]
-    listing: bytes  # episodes.csv
-
-
-def report_unlogged(recordings: list[Recording]) -> None:
-    counts = [
-        f"{np.sum(~one.logged):,} of {one.name}"
-        for one in recordings
-        if one.logged is not None and not one.logged.all() and one.action_frames is None
-    ]
-    if counts:
-        more = f" and some of {len(counts) - MAX_NAMED:,} more" if counts[MAX_NAMED:] else ""
-        print(f"left out: frames that no row of actions covers: {', '.join(counts[:MAX_NAMED])}{more}")
-        if any(one.log and (one.log.end[:-1] < one.log.start[1:]).any() for one in recordings):
-            print(RESTS)
-
-
-def make_episodes(
-    recordings: list[Recording], args: Settings, source: str, fixed: list[Column] | None = None
-) -> list[Recording]:
-    episodes, too_short = [], []
-    for recording in with_columns(recordings, args, fixed) if recordings else ():
-        parts = cut(recording, args)
-        if not parts:
-            too_short.append(recording.name)
-        episodes += parts
-    left_out.report((name, "it gives no episode of two or more frames") for name in too_short)
-    report_unlogged(recordings)
-    if args.clip_seconds:
-        assign_splits(episodes, args.test, args.add)
-    else:  # a recording that a stalled log has cut stays in one split
-        whole = {episode.name: episode for episode in episodes}
-        assign_splits([*whole.values()], args.test, args.add)
-        for episode in episodes:
-            episode.split = whole[episode.name].split
-    if args.add and episodes:
-        return episodes
-    if missing := sorted({*SPLITS} - {episode.split for episode in episodes}):
-        if len(episodes) == 1 and not episodes[0].skip_if_broken:
-            raise UserError(
-                f"{source}: 1 episodes in its videos and folders of images, but each split needs one; "
-                "--clip-seconds makes more"
-            )
-        raise UserError(f"{source} has {len(episodes)} usable episodes, which leaves none for the {missing[0]} split")
-    return episodes
+    listing: list[dict[str, str]]  # the rows of episodes.csv
 
 
 def count_labelled(episodes: list[Recording]) -> dict[str, int]:
@@ -107,30 +53,27 @@ def make_plan(
     meta["applied_flip"] = mode(episode.flip for episode in episodes)
     meta["depth_range"] = next((episode.depth_range for episode in episodes if episode.depth_range), None)
     shards = {}
-    listing = io.StringIO()
-    table = csv.writer(listing, lineterminator="\n")
-    table.writerow(["split", "episode", "recording", "start_seconds", "frames"])
+    listing = []
     for split in SPLITS:
         chosen = [episode for episode in episodes if episode.split == split]
-        table.writerows((split, n, one.name, float(one.times[0]), len(one.times)) for n, one in enumerate(chosen))
+        for number, one in enumerate(chosen):
+            if "\r" in one.name:  # tables and exports would break their rows there
+                raise UserError(f"{str(one.clip)!r} has a carriage return in its name; rename it")
+            cells = split, number, one.name.encode(errors="replace").decode(), float(one.times[0]), len(one.times)
+            listing.append(dict(zip(LISTING_COLUMNS, map(str, cells))))
         size = sum(len(episode.times) for episode in chosen) * args.size**2 * 3
         count = min(len(chosen), math.ceil(size / shard_bytes))
         parts = np.array_split(np.arange(len(chosen)), count) if chosen else []
         meta["shards"][split] = len(parts)
         for shard, part in enumerate(parts):
             shards[folder / split / f"{shard:05d}.h5"] = [chosen[number] for number in part]
-    return Plan(meta, shards, listing.getvalue().encode(errors="replace"))
+    return Plan(meta, shards, listing)
 
 
 def check_disk_space(plan: Plan, folder: Path, size: int) -> None:
     episodes = [episode for path, shard in plan.shards.items() if not path.exists() for episode in shard]
     needed = sum(len(one.times) * size**2 * (3 + bool(one.masks) / 8) + 4 * one.action.size for one in episodes)
-    free = shutil.disk_usage(next(path for path in (folder, *folder.parents) if path.exists())).free
-    if needed > free:
-        raise UserError(
-            f"{folder} needs {needed / 1e9:,.1f} GB, but {free / 1e9:,.1f} GB are free; "
-            "lower --size or --fps, or take another --data-dir"
-        )
+    require_room(folder, needed, "lower --size or --fps, or take another --data-dir")
 
 
 def source_shapes(episodes: list[Recording]) -> list[tuple[int, ...]]:
@@ -145,10 +88,9 @@ def source_shapes(episodes: list[Recording]) -> list[tuple[int, ...]]:
 
 
 def has_same_episodes(plan: Plan, folder: Path, meta: dict[str, Any]) -> bool:
-    listing = folder / "episodes.csv"
-    listed = listing.read_bytes() if listing.exists() else plan.listing
+    listed = read_listing(folder) or plan.listing
     if "added" in meta:
-        return meta["added"][0]["first_shards"] == plan.meta["shards"] and listed.startswith(plan.listing)
+        return meta["added"][0]["first_shards"] == plan.meta["shards"] and listed[: len(plan.listing)] == plan.listing
     return meta.get("shards") == plan.meta["shards"] and listed == plan.listing
 
 
@@ -184,8 +126,7 @@ def import_episodes(episodes: list[Recording], args: Settings, folder: Path, pla
             path.unlink()
         write_json(folder / "meta.json", plan.meta)
     if "added" not in meta:
-        with atomic_path(folder / "episodes.csv") as temporary:
-            temporary.write_bytes(plan.listing)
+        write_listing(folder, plan.listing)
 
     jobs = [(path, shard, args) for path, shard in plan.shards.items() if not path.exists()]
     if args.workers > 1:
@@ -219,8 +160,9 @@ def write_dataset(
     settings: dict[str, Any],
     shard_bytes: float,
     fixed: list[Column] | None = None,
+    dataset_step: float | None = None,
 ) -> None:
-    """Writes or resumes a dataset. `fixed` are the action columns of another one, which it is going to join.
+    """Writes or resumes a dataset. `fixed` and `dataset_step` are those of another one, which it is going to join.
 
     Damage inside a video only shows when it is decoded. Checking first would double the time of every import, so the
     check runs after a failure, and the import starts again without the damaged episodes.
@@ -232,7 +174,7 @@ def write_dataset(
     while True:
         left_out.report(undecodable.items())
         recordings = [recording for recording in recordings if recording.name not in undecodable]
-        episodes = make_episodes(recordings, args, settings["folder"], fixed)
+        episodes = make_episodes(recordings, args, fixed, dataset_step)
         plan = make_plan(episodes, args, folder, settings | {"undecodable": undecodable}, shard_bytes, fixed)
         check_disk_space(plan, folder, args.size)
         try:

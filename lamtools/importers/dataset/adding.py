@@ -7,7 +7,6 @@ settings of one addition.
 
 from __future__ import annotations
 
-import csv
 import json
 import shutil
 from collections.abc import Callable, Collection
@@ -17,19 +16,18 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from common import locks
 from common.action_columns import Column, from_meta
-from common.cli import UserError, atomic_path, write_json
+from common.cli import UserError, write_json
 from lamtools.importers.dataset import resume
 from lamtools.importers.dataset.identity import Held, NothingNewError
-from lamtools.importers.dataset.sources import frame_sources, shard_paths
+from lamtools.importers.dataset.sources import frame_sources, shard_paths, write_listing
 from lamtools.importers.recordings import SPLITS, Settings
 from lamtools.robot.sources import episode_lengths, file_stem, read_listing, source_file
 
 Source = TypeVar("Source", bound=Settings)
 Meta = dict[str, Any]
 Rows = list[dict[str, str]]  # of episodes.csv
-Make = Callable[[Path, Meta, list[Column], Held], None]  # import_data.make, with its flags
+Make = Callable[[Path, Meta, list[Column], Held, float | None], None]  # import_data.make, with its flags
 MAPPING = ("action_dim", "action_low", "action_high", "action_mapping")
 START = dict.fromkeys(SPLITS, 0)
 
@@ -45,8 +43,10 @@ def with_settings_of(folder: Path, meta: Meta, args: Source) -> Source:
         raise UserError(f"--add: the frames of {folder} show {cause} --second-camera")
     if args.action_kinds and meta["action_dim"]:
         raise UserError(f"--add: the action columns of {folder} have their kinds; leave out --action-kinds")
-    names = ["fit", "reduce", "flip", "channels"] + ([] if args.fps or args.stride else ["fps", "stride"])
+    names = ["fit", "flip", "channels"] + ([] if args.fps or args.stride else ["fps", "stride"])
     defaults: Meta = {name: meta.get(name) for name in names}
+    if meta.get("fps") or meta.get("stride") or meta.get("reduce") != "last":  # else no rows may have been merged
+        defaults["reduce"] = meta.get("reduce")
     if (kind := resume.source_kind(meta)) == resume.source_kind(vars(args)):  # these describe a source's files
         defaults["pixel_range"] = meta.get("pixel_range") and tuple(meta["pixel_range"])
         defaults["skip_frames"] = meta.get("skip_frames")
@@ -102,29 +102,20 @@ def free_prefix(listing: Rows, new: Rows, source: str) -> str:
     return prefix
 
 
-def write_listing(folder: Path, listing: Rows, new: Rows, entry: Meta) -> None:
-    with atomic_path(folder / "episodes.csv") as path, open(path, "w", newline="", encoding="utf-8") as file:
-        table = csv.DictWriter(file, [*new[0]], lineterminator="\n")
-        table.writeheader()
-        table.writerows(listing)
-        for row in new:
-            episode = entry["first_episodes"][row["split"]] + int(row["episode"])
-            table.writerow(row | {"episode": episode, "recording": entry["prefix"] + row["recording"]})
+def renumbered(row: dict[str, str], entry: Meta) -> dict[str, str]:
+    """A row of an addition's episodes.csv as it stands in the dataset's."""
+    episode = entry["first_episodes"][row["split"]] + int(row["episode"])
+    return row | {"episode": str(episode), "recording": entry["prefix"] + row["recording"]}
 
 
-def time_step(folder: Path, meta: Meta) -> float:
-    """The usual seconds between two frames; NaN if unknown. Sources without a clock count a second for each frame."""
-    split = "train" if meta["shards"]["train"] else "test"
-    steps = np.diff(frame_sources(folder, split).time)
-    step = float(np.median(steps[steps > 0])) if (steps > 0).any() else np.nan
-    return np.nan if step == (meta.get("stride") or 1) and not meta.get("fps") else step
-
-
-def warn_of_other_rate(folder: Path, meta: Meta, part: Path, part_meta: Meta) -> None:
-    step = time_step(folder, meta)
-    new_step = time_step(part, part_meta)
-    if abs(new_step / step - 1) > 0.1:
-        print(f"warning: the added frames are {new_step:.3g} s apart, those of {folder} {step:.3g} s; see --fps")
+def time_step(folder: Path, meta: Meta, shard_count: int) -> float | None:
+    """The usual seconds between two frames, if known. Sources without a clock count a second for each frame."""
+    if meta.get("fps"):
+        return 1 / meta["fps"]
+    steps = np.diff(frame_sources(folder, "train", shard_count).time)
+    clockless = [entry.get("stride") or 1 for entry in (meta, *meta.get("added", []))]
+    steps = steps[(steps > 0) & ~np.isin(steps, clockless)]
+    return float(np.median(steps)) if len(steps) else None
 
 
 def grown(meta: Meta, entry: Meta, part_meta: Meta) -> Meta:
@@ -133,16 +124,6 @@ def grown(meta: Meta, entry: Meta, part_meta: Meta) -> Meta:
     for name in {"shards", "labelled_episodes"} & meta.keys():
         meta[name] = {split: meta[name][split] + entry[name][split] for split in SPLITS}
     return meta if meta["action_dim"] else meta | {name: part_meta[name] for name in MAPPING}
-
-
-def import_apart(part: Path, settings: Meta, make: Make, columns: list[Column], held: Held) -> Meta:
-    """Imports the recordings into the hidden folder, and returns its meta.json."""
-    try:
-        resume.must_restart(part, resume.read_meta(part), settings)
-    except UserError:  # it holds another addition, which was interrupted
-        shutil.rmtree(part)
-    make(part, settings, columns, held)
-    return resume.read_meta(part)
 
 
 def move_shards(part: Path, part_meta: Meta, targets: list[Path]) -> None:
@@ -164,40 +145,45 @@ def add(folder: Path, settings: Meta, make: Make, inherited: Collection[str] = (
     """
     settings = json.loads(json.dumps(settings, default=str))  # as they are read back
     part = folder / ".adding"
-    with locks.lock(folder / ".adding.lock", wait=True):
-        meta = resume.read_meta(folder)
-        repeated = [entry for entry in meta.get("added", []) if is_repeated(entry, settings, inherited)]
-        earlier = next((entry for entry in repeated if not all(path.exists() for path in places(folder, entry))), None)
-        may_have_grown = not settings["files"] and settings.get("copies") != "keep"  # a dataset on the hub
-        if repeated and not earlier and not may_have_grown:
-            print(f"{folder} already holds these recordings")
-            return
-        if not earlier and not resume.is_complete(folder, meta):
-            raise UserError(f"--add: {folder} lacks shards; first repeat the commands that made it")
-        end = earlier["first_episodes"] if earlier else count_episodes(folder, meta)
-        listing = rows_between(read_listing(folder), START, end)  # a kill may have left more
-        if len(listing) != sum(end.values()):
-            raise UserError(f"{folder / 'episodes.csv'} does not list all episodes; import them again to add more")
+    meta = resume.read_meta(folder)
+    repeated = [entry for entry in meta.get("added", []) if is_repeated(entry, settings, inherited)]
+    earlier = next((entry for entry in repeated if not all(path.exists() for path in places(folder, entry))), None)
+    may_have_grown = not settings["files"] and settings.get("copies") != "keep"  # a dataset on the hub
+    if repeated and not earlier and not may_have_grown:
+        print(f"{folder} already holds these recordings")
+        return
+    if not earlier and not resume.is_complete(folder, meta):
+        raise UserError(f"--add: {folder} lacks shards; first repeat the commands that made it")
+    end = earlier["first_episodes"] if earlier else count_episodes(folder, meta)
+    listing = rows_between(read_listing(folder), START, end)  # a kill may have left more
+    if len(listing) != sum(end.values()):
+        raise UserError(f"{folder / 'episodes.csv'} does not list all episodes; import them again to add more")
 
-        held = Held(folder, earlier["first_shards"] if earlier else meta["shards"])
-        try:
-            part_meta = import_apart(part, settings, make, from_meta(meta), held)
-        except NothingNewError as error:
-            if earlier or not repeated:
-                raise
-            print(error)
-            return
-        entry = {name: value for name, value in part_meta.items() if name not in (*MAPPING, *resume.SUMMARY)}
-        if earlier:
-            if any(entry[name] != earlier[name] for name in entry.keys() & earlier.keys()):
-                raise UserError(f"{settings['folder']} is now read differently than when it was added to {folder}")
-            move_shards(part, part_meta, places(folder, earlier))
-        else:
-            warn_of_other_rate(folder, meta, part, part_meta)
-            new = read_listing(part)
-            entry |= {"first_shards": meta["shards"], "first_episodes": end}
-            entry["prefix"] = free_prefix(listing, new, settings["folder"])
-            move_shards(part, part_meta, places(folder, entry))
-            write_listing(folder, listing, new, entry)
-            write_json(folder / "meta.json", grown(meta, entry, part_meta))
+    shards = earlier["first_shards"] if earlier else meta["shards"]
+    held = Held(folder, shards)
+    step = time_step(folder, meta, shards["train"])
+    try:
+        resume.must_restart(part, resume.read_meta(part), settings)
+    except UserError:  # it holds another addition, which was interrupted
         shutil.rmtree(part)
+    try:
+        make(part, settings, from_meta(meta), held, step)
+    except NothingNewError as error:
+        if earlier or not repeated:
+            raise
+        print(error)
+        return
+    part_meta = resume.read_meta(part)
+    entry = {name: value for name, value in part_meta.items() if name not in (*MAPPING, *resume.SUMMARY)}
+    if earlier:
+        if any(entry[name] != earlier[name] for name in entry.keys() & earlier.keys()):
+            raise UserError(f"{settings['folder']} is now read differently than when it was added to {folder}")
+        move_shards(part, part_meta, places(folder, earlier))
+    else:
+        new = read_listing(part)
+        entry |= {"first_shards": meta["shards"], "first_episodes": end}
+        entry["prefix"] = free_prefix(listing, new, settings["folder"])
+        move_shards(part, part_meta, places(folder, entry))
+        write_listing(folder, [*listing, *(renumbered(row, entry) for row in new)])
+        write_json(folder / "meta.json", grown(meta, entry, part_meta))
+    shutil.rmtree(part)

@@ -1,4 +1,4 @@
-"""Warns of misreads that only the frames reveal: a crop that loses the agent, resets, dark frames, frame stacks."""
+"""Finds misreads that only the frames reveal: a crop that loses the agent, repeats, resets, dark frames, stacks."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import math
 from pathlib import Path
+from statistics import mode
 
 import numpy as np
 from PIL import Image
@@ -22,6 +23,7 @@ STILL, MOVED = 6, 24  # levels by which most pixels of a fixed camera change at 
 MAX_LOST = {"agent's masks": 0.05, "motion": 0.15}
 JUMP = 2.5  # times the change in an ordinary transition
 NEAR = 4  # transitions on each side of a jump that must be ordinary
+MAX_REPEATS = 8  # a picture that stays for more frames is a pause
 DARK, BLACK = 0.6, 0.05  # of the brightness of the frames around, and of all frames
 
 
@@ -71,6 +73,37 @@ def report_fit(recordings: list[Recording], args: Settings) -> None:
         )
 
 
+def picture_durations(recording: Recording) -> list[int]:
+    """For how many frames each picture stays while the scene moves, in the middle of a recording."""
+    first = max(0, len(recording.frames) // 2 - 24)
+    frames = frames_of(recording, np.arange(first, min(first + 48, len(recording.frames))))
+    peaks = abs(np.diff([*map(thumbnail, frames)], axis=0)).max((1, 2, 3))
+    return [
+        int(after - before)
+        for before, after in itertools.pairwise(np.flatnonzero(peaks > np.maximum(MOVED, peaks.max() / 4)))
+        if after - before <= MAX_REPEATS and (4 * peaks[before + 1 : after] < min(peaks[[before, after]])).all()
+    ]
+
+
+def check_repeats(recordings: list[Recording], args: Settings) -> None:
+    """Refuses recordings that show each picture several times. Irregular repeats may be pauses, and get a warning."""
+    recordings = [recording for recording in recordings if len(recording.frames) > 1]
+    durations = []
+    for recording in recordings[:: math.ceil(len(recordings) / SAMPLES) or 1]:
+        with contextlib.suppress(UserError):  # reported when the recording is written
+            durations += picture_durations(recording)
+    if len(durations) < 10:
+        return
+    stride = 1 / (args.fps * (recordings[0].period or 1)) if args.fps else args.stride or 1
+    if (share := 1 - stride / np.mean(durations)) < 0.2:
+        return
+    usual = mode(durations)
+    problem = f"{share:.0%} of the sampled frames of {vars(args)['folder']} repeat the one before while the scene moves"
+    if usual > 1 and durations.count(usual) > 0.8 * len(durations) and not args.fps and not args.stride:
+        raise UserError(f"{problem}; --stride {usual} takes each picture once, and --stride 1 keeps the repeats")
+    print(f"warning: {problem}; if the camera was slower than its recorder, import at the camera's rate with --fps")
+
+
 def cell_means(frames: np.ndarray, start: int, stop: int) -> np.ndarray:
     """The frames of a stored episode at 8 x 8 pixels, float32 (T, 8, 8, 3)."""
     cell = frames.shape[1] // 8
@@ -79,12 +112,12 @@ def cell_means(frames: np.ndarray, start: int, stop: int) -> np.ndarray:
     return np.concatenate([part.reshape(-1, 8, cell, 8, cell, 3).mean(2, np.float32).mean(3) for part in parts])
 
 
-def frame_changes(frames: np.ndarray, start: int, stop: int) -> np.ndarray:
+def frame_changes(cells: np.ndarray) -> np.ndarray:
     """The RMS change by motion in each transition of an episode. At 8 x 8 pixels, it grows with the distance moved.
 
     Motion brightens one place and darkens another, while a lamp does only one. So the lesser of the two limits it.
     """
-    change = np.diff(cell_means(frames, start, stop), axis=0)
+    change = np.diff(cells, axis=0)
     brighter, darker = (np.square(each.clip(min=0)).mean((1, 2)) for each in (change, -change))
     return np.sqrt(np.minimum(brighter + darker, 4 * np.minimum(brighter, darker)).mean(1))
 
@@ -164,7 +197,7 @@ def check_shards(shards: dict[Path, list[Recording]]) -> None:
     if stacked:
         print(f"warning: {stacked[0]}: its color channels are a stack of gray frames; save only the newest of each")
     report_dark(episodes, cells)
-    changes = [frame_changes(each, 0, len(each)) for each in cells]
+    changes = [*map(frame_changes, cells)]
     jumps = [(episode, t) for episode, found in zip(episodes, find_jumps(changes)) for t in found]
     if len(jumps) > 0.05 * len(episodes):  # a misread is systematic
         episode, t = jumps[0]

@@ -12,8 +12,9 @@ import pandas as pd
 
 from common import action_columns
 from common.cli import UserError, atomic_path, write_json
-from lamtools.importers.actions.exports import INDEX, Exported, escaped, read_index, table_stem
+from lamtools.importers.actions.exports import INDEX, Exported, read_index, table_stem
 from lamtools.importers.dataset.sources import fingerprints, frame_sources
+from lamtools.robot.sources import escaped
 
 if TYPE_CHECKING:
     from common.data import Dataset

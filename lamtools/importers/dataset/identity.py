@@ -15,10 +15,10 @@ from common import media
 from common.cli import UserError, open_hdf5
 from lamtools.importers.actions import is_finite
 from lamtools.importers.dataset.sources import fingerprints, frame_sources, shard_paths
+from lamtools.importers.files.left_out import some_of
 from lamtools.importers.recordings import SPLITS, Recording, Settings, frames_of
 from lamtools.robot.sources import UNKNOWN_FRAME, episode_lengths
 
-MAX_NAMED = 5
 SAMPLES = 6
 THUMBNAIL = (16, 16)
 TOLERANCE = 2  # gray levels, by which versions of a decoder may differ
@@ -119,9 +119,7 @@ def report(pairs: list[tuple[Recording, str]], what: str) -> None:
     """Prints recordings that are left out, each with the name of the one that it repeats."""
     if pairs:
         names = [copy.name if copy.name == name else f"{copy.name} (as {name})" for copy, name in pairs]
-        more = f" and {len(pairs) - MAX_NAMED:,} more" if pairs[MAX_NAMED:] else ""
-        shown = f"{', '.join(names[:MAX_NAMED])}{more}"
-        print(f"left out: {len(pairs):,} recordings {what}: {shown}; --copies keep imports them")
+        print(f"left out: {len(pairs):,} recordings {what}: {some_of(names)}; --copies keep imports them")
 
 
 def without_held(recordings: list[Recording], held: Held, args: Settings) -> list[Recording]:

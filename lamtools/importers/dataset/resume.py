@@ -9,9 +9,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from common.cli import UserError
-from common.media import naming
-from lamtools.importers.files.folders import is_dataset
+from common.cli import UserError, read_json
+from lamtools.importers.files.stores import is_dataset, walk
 
 SOURCES = ("folder", "masks", "actions")
 SUMMARY = ("files", "newest")  # of all sources together; datasets without fingerprints have only these
@@ -23,11 +22,9 @@ def read_meta(folder: Path) -> dict[str, Any]:
     """meta.json, or nothing for a new dataset."""
     path = folder / "meta.json"
     if path.exists():
-        with naming(path):
-            meta = json.loads(path.read_text())
-            if "shards" not in meta:
-                raise ValueError("it does not describe a dataset; take another --name")
-            return meta
+        if not isinstance(meta := read_json(path), dict) or "shards" not in meta:
+            raise UserError(f"{path} does not describe a dataset; take another --name")
+        return meta
     if any(folder.glob("*/*.h5")):
         raise UserError(
             f"{folder} holds files of an earlier version; take another --name, or see import_data.py legacy"
@@ -61,6 +58,13 @@ def is_in_use(folder: Path, meta: dict[str, Any]) -> bool:
     return is_complete(folder, meta) or any(folder.glob("*/?????.*.h5"))
 
 
+def remove_partial_files(folder: Path) -> None:
+    """Deletes the shards that a killed import left under their temporary names. The caller holds the import's lock."""
+    for pattern in (".*.[0-9][0-9][0-9][0-9][0-9].h5", ".*.source.npz"):
+        for path in [*folder.rglob(pattern)]:
+            path.unlink()
+
+
 def describe_sources(settings: dict[str, Any], data_dir: Path) -> dict[str, Any]:
     """Fingerprints of the names, sizes and modification times of the input files."""
     description: dict[str, Any] = {"files": 0, "newest": 0}
@@ -69,7 +73,8 @@ def describe_sources(settings: dict[str, Any], data_dir: Path) -> dict[str, Any]
     for name, root in roots.items():
         inner = [other for other in (*roots.values(), *outputs) if root in other.parents]
         digest = hashlib.sha256()
-        for path in [root] if root.is_file() else sorted(root.rglob("[!.]*"), key=str):
+        files = (folder / name for folder, _, names in walk(root) for name in names if name[0] != ".")
+        for path in [root] if root.is_file() else sorted(files, key=str):
             if not path.is_file():
                 continue
             status = path.stat()
@@ -82,12 +87,12 @@ def describe_sources(settings: dict[str, Any], data_dir: Path) -> dict[str, Any]
 
 
 def former_settings(folder: Path, meta: dict[str, Any]) -> dict[str, Any]:
-    """The flags with which an import that is older than they are reads the rest as it read its first shards."""
+    """The flags with which an unfinished import reads the rest as it read its first shards, even if they are newer."""
     former = {name: value for name, value in FORMER.items() if meta and name not in meta}
     if former:
         flags = " ".join(f"--{name.replace('_', '-')} {value}" for name, value in former.items())
         print(f"{folder} resumes as it began, with {flags}; for today's checks, take another --name")
-    return former
+    return former | ({"reduce": meta["reduce"]} if "reduce" in meta else {})
 
 
 def is_changed(meta: Mapping[str, Any], name: str, value: Any) -> bool:

@@ -2,13 +2,25 @@
 
 from __future__ import annotations
 
+import csv
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 import numpy as np
 
 from common import media
-from common.cli import UserError, read_json
-from lamtools.robot.sources import Sources, episode_lengths, read_listing, source_file
+from common.cli import UserError, atomic_path, read_json
+from lamtools.robot.sources import Sources, episode_lengths, escaped, read_listing, source_file
+
+LISTING_COLUMNS = ("split", "episode", "recording", "start_seconds", "frames")
+
+
+def write_listing(folder: Path, rows: Iterable[Mapping[str, str]]) -> None:
+    """Writes episodes.csv, in which no name is a formula to a spreadsheet."""
+    with atomic_path(folder / "episodes.csv") as path, open(path, "w", newline="", encoding="utf-8") as file:
+        table = csv.DictWriter(file, LISTING_COLUMNS, lineterminator="\n")
+        table.writeheader()
+        table.writerows({**row, "recording": escaped(row["recording"])} for row in rows)
 
 
 def shard_paths(folder: Path, split: str, first: int, count: int) -> list[Path]:
@@ -33,7 +45,7 @@ def frame_sources(folder: Path, split: str, shard_count: int | None = None) -> S
     shard_count: if given, only the frames of so many shards.
 
     A simulated episode is a recording of its own, such as train/00003, without times. Older imports kept no frame
-    numbers: see `compat.replay` for how they are recovered.
+    numbers: see `lamtools.migrate.replay` for how they are recovered.
     """
     meta = read_json(folder / "meta.json")
     shards = shard_paths(folder, split, 0, meta["shards"][split] if shard_count is None else shard_count)

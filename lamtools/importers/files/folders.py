@@ -8,17 +8,25 @@ import itertools
 import os
 import re
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+
+import numpy as np
 
 from common import media
 from common.cli import UserError
 from common.installation import python_command
-from lamtools.importers.files import video_index
-from lamtools.importers.files.cameras import MAX_CAMERAS, find_cameras, find_siblings
-from lamtools.importers.files.stores import find_stores, is_dataset, refuse_unsupported, store_format
+from lamtools.importers.files.left_out import some_of
+from lamtools.importers.files.stores import find_stores, is_dataset, refuse_unsupported, store_format, walk
 
+MAX_CAMERAS = 8
+MEASURED = 8  # recordings whose lengths are compared
+TOKEN = re.compile(r"[^\W\d_]+|\d+")
+# A grid of paths cannot tell day1/take0 from take1/cam0 if all clips are equally long. Only such a name can.
+NUMBERED_RECORDING = re.compile(
+    r"(?<![a-z])(take|ep|episode|demo|trial|run|rollout|traj|trajectory|clip|seq|day|session|part)[-_ ]?\d+$", re.I
+)
 CAMERA_WORD = r"(?<![a-z])(?:cam|camera|colou?r|rgb|depth|view|wrist|left|right|front|top|side|mask|seg)s?"
 NUMBER = re.compile(r"\d+(?:\.\d+)?")
 
@@ -93,6 +101,65 @@ def one_series(folder: Path, names: list[str], camera: str | None) -> list[str]:
     return next(iter(series.values()))
 
 
+@dataclass
+class Siblings:
+    """Groups of paths that differ in one place, and have the same names there."""
+
+    groups: list[dict[str, str]]  # for each would-be recording, its paths by their names in that place
+    is_numbered_recording: bool
+    position: int  # of that place in the first path
+
+
+def sibling_groups(stems: list[str]) -> Iterator[tuple[str, str, dict[str, str]]]:
+    """Paths that are the same before and after some words or numbers: both texts, and the paths by what is between."""
+    tokens = {stem: [match.span() for match in TOKEN.finditer(stem)] for stem in stems}
+    longest = max(map(len, tokens.values()), default=0)
+    for leading, trailing in itertools.product(range(longest), repeat=2):
+        places: dict[tuple[str, str], dict[str, str]] = defaultdict(dict)
+        for stem, spans in tokens.items():
+            if leading + trailing < len(spans):
+                start = spans[leading][0]
+                end = spans[-1 - trailing][1]
+                if "/" not in stem[start:end]:
+                    places[stem[:start], stem[end:]][stem[start:end]] = stem
+        yield from ((*place, group) for place, group in places.items() if 2 <= len(group) <= MAX_CAMERAS)
+
+
+def find_siblings(stems: list[str]) -> list[Siblings]:
+    """Each way in which at least half of the paths, given without suffixes, form two or more such groups."""
+    by_names = defaultdict(list)
+    for before, after, group in sibling_groups(stems):
+        tokens = [TOKEN.findall(name) for name in group]
+        if len({each[0] for each in tokens}) > 1 and len({each[-1] for each in tokens}) > 1:  # the shortest names
+            by_names[frozenset(group), before.count("/"), not TOKEN.search(after)].append((before, group))
+    found = []
+    for members in by_names.values():
+        before, group = members[0]
+        if len(members) > 1 and 2 * len(members) * len(group) >= len(stems):
+            is_numbered_recording = all(NUMBERED_RECORDING.search(before + name) for name in group)
+            found.append(Siblings([group for _, group in members], is_numbered_recording, len(before)))
+    return found
+
+
+def find_cameras(candidates: list[Siblings], length_of: Callable[[str], int]) -> list[Siblings]:
+    """Those of the candidates that are cameras, the most likely first.
+
+    Cameras film the same time, so their numbers of frames are the same, or in the same ratio in every recording.
+    """
+    ranked = []
+    for siblings in candidates:
+        if siblings.is_numbered_recording:
+            continue
+        names = sorted(siblings.groups[0])
+        lengths = np.log([[length_of(group[name]) for name in names] for group in siblings.groups[:MEASURED]])
+        ratios = lengths - lengths[:, :1]
+        is_equal = np.median(abs(ratios).max(axis=1)) < 0.1
+        if is_equal or np.median(abs(np.diff(ratios, axis=0)).max(axis=1)) < 0.1:
+            is_numeric = all(name.isdecimal() for name in names)
+            ranked.append(((not is_equal, is_numeric, -siblings.position), siblings))
+    return [siblings for _, siblings in sorted(ranked, key=lambda pair: pair[0])]
+
+
 def check_one_camera(root: Path, clips: list[Clip]) -> None:
     """Refuses take0/color next to take0/depth by their names, where too few recordings show a structure."""
     variants = defaultdict(list)
@@ -120,7 +187,7 @@ def of_one_camera(root: Path, everything: list[Clip], clips: list[Clip], camera:
     @functools.cache
     def length_of(name: str) -> int:
         try:
-            return len(by_stem[name].images or video_index.frame_times(by_stem[name].path))
+            return len(by_stem[name].images or media.frame_times(by_stem[name].path))
         except UserError:  # reported if it is imported
             return 1
 
@@ -212,11 +279,10 @@ def report_unused(roots: Iterable[Path], used: set[str]) -> None:
     """Prints the visible files whose absolute paths are not in `used`: a line for each suffix."""
     unused = set()
     for root in roots:
-        for folder, subfolders, names in os.walk(os.path.abspath(root)):
-            visible = [Path(folder, name) for name in subfolders if name[0] != "."]
+        for folder, subfolders, names in walk(Path(os.path.abspath(root))):
+            visible = [folder / name for name in subfolders if name[0] != "."]
             subfolders[:] = [path.name for path in visible if not is_dataset(path) and str(path) not in used]
-            unused |= {os.path.join(folder, name) for name in names if name[0] != "."} - used
+            unused |= {str(folder / name) for name in names if name[0] != "."} - used
     paths = sorted(unused)
-    for suffix, group in grouped(paths, (os.path.splitext(path)[1] for path in paths)).items():
-        more = f" and {len(group) - 5:,} more {suffix} files" if len(group) > 5 else ""
-        print(f"left out: {', '.join(group[:5])}{more}")
+    for group in grouped(paths, (os.path.splitext(path)[1] for path in paths)).values():
+        print(f"left out: {some_of(group)}")

@@ -5,16 +5,24 @@ from __future__ import annotations
 import contextlib
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextvars import ContextVar
+from pathlib import Path
 
 from tqdm import tqdm
 
-from common.cli import PointerError
+from common import media
+from common.cli import PointerError, UserError
+from lamtools.importers.actions.choice import ChoiceError
 
 MAX_LINES = 3  # for one reason
-MAX_NAMED = 10
 COLLECTED: ContextVar[list[tuple[str, str]] | None] = ContextVar("left_out", default=None)
+
+
+def some_of(items: Sequence[object], limit: int = 5) -> str:
+    """The first items of a list for a message, and the number of the others."""
+    more = f" and {len(items) - limit:,} more" if len(items) > limit else ""
+    return ", ".join(map(str, items[:limit])) + more
 
 
 def report(items: Iterable[tuple[str, str]]) -> None:
@@ -30,8 +38,7 @@ def report(items: Iterable[tuple[str, str]]) -> None:
     for group in groups.values():
         (_, *others), lines = zip(*group)
         if len(group) > MAX_LINES:
-            named = ", ".join(others[:MAX_NAMED]) + (", ..." if others[MAX_NAMED:] else "")
-            lines = (f"{lines[0]}; likewise {len(others):,} more: {named}",)
+            lines = (f"{lines[0]}; likewise {len(others):,} more: {some_of(others)}",)
         tqdm.write("\n".join(lines))
 
 
@@ -48,3 +55,15 @@ def together() -> Iterator[None]:
     finally:
         COLLECTED.reset(token)
         report(items)
+
+
+@contextlib.contextmanager
+def skipping(path: Path, name: str = "") -> Iterator[None]:
+    """Lists a file or an episode as left out if reading it fails in any way."""
+    try:
+        with media.naming(path):
+            yield
+    except ChoiceError:
+        raise
+    except UserError as error:
+        report([(name or str(path), str(error))])

@@ -4,21 +4,24 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import importlib
+import io
 import os
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import h5py
 import numpy as np
+from PIL import Image
 from tqdm import tqdm
 
 from common import media
 from common.cli import UserError, open_hdf5
-from common.installation import require_extra
-from lamtools.importers.files.robots import decode_image, skipping
+from lamtools.importers.actions.choice import ChoiceError
+from lamtools.importers.files.left_out import skipping
 
 SUFFIXES = (".hdf5", ".h5", ".hdf")
 FORMATS = ("HDF5", "zarr", "npz")  # of a folder that has several, the first is imported
@@ -41,33 +44,44 @@ def is_dataset(folder: Path) -> bool:
     return (folder / "meta.json").exists() and (folder / "episodes.csv").exists()
 
 
+def walk(root: Path) -> Iterator[tuple[Path, list[str], list[str]]]:
+    """As `os.walk`, but it follows links to folders, and visits each folder once."""
+    visited = {root.resolve()}
+    for folder, subfolders, names in os.walk(root, followlinks=True):
+        targets = {}
+        for name in sorted(subfolders):
+            target = Path(folder, name).resolve()
+            is_detour = target.is_relative_to(root.resolve()) or root.resolve().is_relative_to(target)
+            if target not in visited and not (is_detour and Path(folder, name).is_symlink()):
+                targets.setdefault(target, name)
+        visited.update(targets)
+        subfolders[:] = targets.values()
+        yield Path(folder), subfolders, names
+
+
 def find_stores(source: Path) -> list[Path]:
     """The stores of one format in a folder tree, in natural order; or the source itself, if it is one."""
     if source.is_file() or (source.exists() and store_format(source) == "zarr"):
         return [source]
     found: dict[str | None, list[Path]] = {}
-    for folder, subfolders, names in os.walk(source):
-        paths = [Path(folder, name) for name in subfolders]
+    for folder, subfolders, names in walk(source):
+        paths = [folder / name for name in subfolders]
         stores = [path for path in paths if store_format(path) == "zarr"]
         subfolders[:] = [path.name for path in paths if path not in stores and not is_dataset(path)]
-        for path in (*stores, *(Path(folder, name) for name in names if name[0] != ".")):
+        for path in (*stores, *(folder / name for name in names if name[0] != ".")):
             found.setdefault(store_format(path), []).append(path)
     paths = next((found[name] for name in FORMATS if name in found), [])
     return sorted(paths, key=lambda path: ([media.natural_order(Path(part)) for part in path.parts], path))
 
 
-def refuse_rlds(source: Path) -> None:
-    if ".tfrecord" in source.name or any(source.rglob("*.tfrecord*")):
-        raise UserError(
-            f"{source} is an RLDS dataset (TFRecord), which has no reader here; Open X-Embodiment has copies in "
-            "LeRobot's format on the Hugging Face hub, which `import_data.py lerobot USER/NAME` reads"
-        )
-
-
 def refuse_unsupported(source: Path) -> None:
     """Raises UserError if a file, or one in a folder, has a well-known format that no importer reads."""
-    refuse_rlds(source)
     for path in (source, *source.rglob("*")):
+        if ".tfrecord" in path.name:
+            raise UserError(
+                f"{source} is an RLDS dataset (TFRecord), which has no reader here; Open X-Embodiment has copies in "
+                "LeRobot's format on the Hugging Face hub, which `import_data.py lerobot USER/NAME` reads"
+            )
         if kind := ROS_FORMATS.get(path.suffix.lower()):
             raise UserError(
                 f"{path} is {kind}, which has no reader here; export the camera's topic as videos or images and the "
@@ -131,15 +145,29 @@ def array_of(store: Any, key: str, episode: tuple[int, int] | None) -> Any:
     return EpisodeArray(store[key], *episode) if episode else store[key]
 
 
-def require_reader(path: Path) -> None:
-    if store_format(path) == "zarr":
-        require_extra("zarr", "zarr")
+@functools.cache
+def register_codecs() -> None:
+    """Lets HDF5 and zarr use the compressors of two optional packages, if these are installed."""
+    with contextlib.suppress(ImportError):
+        importlib.import_module("hdf5plugin")
+    with contextlib.suppress(ImportError):
+        importlib.import_module("imagecodecs.numcodecs").register_codecs(verbose=False)
+
+
+def missing_codec(path: Path, package: str) -> ChoiceError:
+    return ChoiceError(f"{path} is compressed with a codec that is not installed; run `pip install {package}`")
+
+
+def lacks_filter(array: h5py.Dataset) -> bool:
+    creation = array.id.get_create_plist()
+    return not all(h5py.h5z.filter_avail(creation.get_filter(place)[0]) for place in range(creation.get_nfilters()))
 
 
 @contextlib.contextmanager
 def open_store(path: Path) -> Iterator[Any]:
     """An h5py.File, a zarr.Group, or a dictionary of an npz's arrays."""
     kind = store_format(path)
+    register_codecs()
     if kind == "npz":
         yield {array.key: array for array in npz_arrays(path) if not array.dtype.hasobject}  # pickles are never loaded
     elif kind == "zarr":
@@ -152,6 +180,40 @@ def open_store(path: Path) -> Iterator[Any]:
         # Compressed chunks span many frames; the default cache would unpack them again for each one.
         with open_hdf5(path, rdcc_nbytes=BLOCK_BYTES, rdcc_nslots=10007) as file:
             yield file
+
+
+def choose_camera(source: str | Path, cameras: Sequence[str], wanted: str | None) -> str:
+    if not cameras:
+        raise UserError(f"{source} holds no camera images")
+    if wanted in cameras:
+        return str(wanted)
+    matching = [camera for camera in cameras if wanted is None or camera.endswith((f".{wanted}", f"/{wanted}"))]
+    matching = matching or [camera for camera in cameras if wanted in camera.split("/")]  # head in head/rgb
+    if len(matching) != 1:
+        raise UserError(f"{source}: --camera is one of {list(cameras)}")
+    return matching[0]
+
+
+def choose_actions(source: str | Path, features: Sequence[str], wanted: str) -> list[str]:
+    """The features to concatenate. `wanted` lists them with commas; action also stands for action.arm, action.hand."""
+    if wanted == "none":
+        return []
+    chosen = []
+    for name in map(str.strip, wanted.split(",")):
+        exact = [each for each in (name, f"{name}s") if each in features]
+        parts = [each for each in features if each.startswith((f"{name}.", f"{name}s.", f"{name}/", f"{name}s/"))]
+        if not exact and not parts:
+            raise UserError(f"{source} has no {name}; --action is none, or some of {list(features)} joined by commas")
+        chosen += exact[:1] or parts
+    unused = [name for name in features if "action" in name and name not in chosen]
+    print(f"actions: {', '.join(chosen)}" + (f"; --action can add {', '.join(unused)}" if unused else ""))
+    return chosen
+
+
+def decode_image(data: bytes) -> np.ndarray:
+    with Image.open(io.BytesIO(data)) as image:
+        media.check_resolution(image.height, image.width)
+        return media.as_rgb(image, deep=True)
 
 
 def is_encoded(array: Any) -> bool:
@@ -199,13 +261,26 @@ class Entry:
         sides = [side for side in self.shape[1 + self.is_gray_stack :] if side != 1]
         return len(sides) == 2 and min(sides) >= 16 and self.dtype.kind in "iuf"
 
+    @property
+    def may_be_frames(self) -> bool:
+        """Whether --frames can select it. (height, width, 3) is a single picture, whose rows are no frames."""
+        return self.is_camera or self.is_gray or (len(self.shape) == 3 and self.shape[2] > 4)
+
 
 def list_arrays(path: Path, group: Any, prefix: str = "") -> dict[str, Entry]:
     """All arrays of a store by their keys. Those that do not open are listed as left out."""
     entries: dict[str, Entry] = {}
-    for name in sorted(group.keys()) if prefix.count("/") < MAX_DEPTH else ():
+    try:
+        names = sorted(group.keys()) if prefix.count("/") < MAX_DEPTH else []
+    except ValueError as error:  # zarr opens a group's arrays to list them
+        if "imagecodecs" in str(error):
+            raise missing_codec(path, "imagecodecs") from error
+        raise
+    for name in names:
         with skipping(path, prefix + name):
             item = group[name]
+            if isinstance(item, h5py.Dataset) and lacks_filter(item):
+                raise missing_codec(path, "hdf5plugin")
             if hasattr(item, "keys"):
                 entries |= list_arrays(path, item, f"{prefix}{name}/")
             elif getattr(item, "shape", None):
@@ -239,4 +314,4 @@ def read_rows(
             if not first <= row < first + len(block):
                 first = row
                 block = array[row : row + 1 if step == 1 else min(row - row % step + step, int(rows.max()) + 1)]
-            yield block[row - first] if array.ndim > 2 else decode_image(bytes(block[row - first]), deep=True)
+            yield block[row - first] if array.ndim > 2 else decode_image(bytes(block[row - first]))

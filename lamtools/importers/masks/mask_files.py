@@ -81,8 +81,10 @@ def open_array(path: Path, frames: int | None) -> np.ndarray:
             if len(entries) != 1 or entries[0].file_size > MAX_NPZ_BYTES:
                 raise ValueError("expected one array of masks, of at most 1 GB; save it as .npy")
             array = np.load(archive.open(entries[0]))
-    else:
+    elif path.suffix == ".npy":
         array = np.load(path, mmap_mode="r")
+    else:
+        raise ValueError("masks must be a folder of images, such as png, or an .npy or .npz file")
     if array.ndim < 3 or not array.size:
         raise ValueError(f"expected (frames, height, width), found shape {array.shape}")
     if frames and array.shape.count(frames) == 1:
@@ -121,6 +123,7 @@ def read_file(path: Path) -> Pixels:
         if path.suffix == ".npy":
             return from_array(np.load(path))
         with Image.open(path) as file:
+            media.check_resolution(file.height, file.width)
             is_lossy = file.format == "JPEG" or (file.format == "WEBP" and b"VP8L" not in path.read_bytes())
             image = ImageOps.exif_transpose(file)
         if image.mode.startswith(("I", "F")):

@@ -19,22 +19,22 @@ from tqdm import tqdm
 
 from common import media
 from common.cli import UserError
-from common.installation import python_command
+from common.installation import python_command, require_extra
 from lamtools.importers.actions import Actions, by_position, join_arrays
 from lamtools.importers.actions.choice import ChoiceError
 from lamtools.importers.files import left_out, stores
-from lamtools.importers.files.cameras import MAX_CAMERAS
-from lamtools.importers.files.folders import report_unused
-from lamtools.importers.files.robots import choose_actions, choose_camera, skipping
-from lamtools.importers.files.stores import Entry
-from lamtools.importers.readers import fingerprints, layouts
+from lamtools.importers.files.folders import MAX_CAMERAS, report_unused
+from lamtools.importers.files.left_out import skipping, some_of
+from lamtools.importers.files.stores import Entry, choose_actions, choose_camera
+from lamtools.importers.readers import layouts
 from lamtools.importers.readers.companions import add_actions
 from lamtools.importers.readers.layouts import Layout
-from lamtools.importers.readers.pixels import Convention, as_upright_rgb
-from lamtools.importers.recordings import SPLITS, Recording, Settings
+from lamtools.importers.readers.pixels import Convention, as_upright_rgb, frame_fingerprint
+from lamtools.importers.recordings import SPLITS, UNLISTED, Recording, Settings, with_stated_splits
 
 MAX_LISTED = 12
 MAX_STACK = 32  # frames
+FILTER_KEYS = {"mask/train": "train", "mask/valid": "test"}  # robomimic's splits
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -59,11 +59,6 @@ class Arrays(Settings):
     shorter one"""
     source_fps: float | None = None
     """frame rate of the recordings, for --fps and --clip-seconds; None: the file's control_freq, or 50 for ALOHA"""
-
-
-@dataclass(frozen=True, kw_only=True)
-class Hdf5(Arrays):
-    """The same as arrays."""
 
 
 @dataclass
@@ -143,8 +138,7 @@ def demos_by_pattern(whole: Demo, frames: str, action: str) -> Iterator[Demo]:
     groups = find_groups(whole.entries, layout)
     starred = [key.strip() for key in action.split(",") if "*" in key]
     for match in filter(None, map(layouts.as_regex(frames).fullmatch, whole.entries)):
-        entry = whole.entries[match[1]]
-        if not (entry.is_camera or entry.is_gray or len(entry.shape) == 3):
+        if not whole.entries[match[1]].may_be_frames:
             continue
         group = "/".join(match[1].split("/")[:depth])
         stars = match.groups()[1:]
@@ -191,10 +185,10 @@ def demos_in_file(path: Path, name: str, file: Any, args: Arrays) -> list[Demo]:
     for one in along_episode_axis(whole, file, args.episode_axis) or [whole]:
         demos += demos_by_pattern(one, args.frames, args.action) if args.frames else demos_by_layout(one, args.camera)
     demos.sort(key=lambda demo: [media.natural_order(Path(part)) for part in (*demo.group.split("/"), *demo.stars)])
-    if "mask/train" in entries and "mask/valid" in entries:  # robomimic's filter keys
-        held_out = {f"data/{demo}" for demo in file["mask/valid"].asstr()[:]}
+    if FILTER_KEYS.keys() <= entries.keys():
+        splits = {f"data/{demo}": split for key, split in FILTER_KEYS.items() for demo in file[key].asstr()[:]}
         for demo in demos:
-            demo.split = SPLITS[demo.group in held_out]
+            demo.split = splits.get(demo.group, UNLISTED)
     return demos or [whole]
 
 
@@ -247,20 +241,37 @@ def split_episodes(demo: Demo, file: Any, args: Arrays) -> list[Demo]:
     return episodes
 
 
-def list_demos(path: Path, name: str, args: Arrays | None = None) -> Iterator[Demo]:
-    args = args or Arrays(name="", folder=path)
+def list_demos(path: Path, name: str, args: Arrays) -> Iterator[Demo]:
     with skipping(path), stores.open_store(path) as file:
         for demo in demos_in_file(path, name, file, args):
             yield from split_episodes(demo, file, args)
 
 
-def find_demos(source: Path, args: Arrays | None = None) -> list[Demo]:
+def of_one_layout(demos: list[Demo], args: Arrays) -> list[Demo]:
+    """Leaves out files of no known layout beside those of one, unless they have the same arrays and refute it."""
+    known = [demo for demo in demos if demo.layout.name != "unknown"]
+    others = {demo.path: demo for demo in demos if demo.layout.name == "unknown"}
+    if not known:
+        return demos
+    alike = [path for path, demo in others.items() if demo.entries.keys() == known[0].entries.keys()]
+    if alike and args.action_shift is None:
+        raise UserError(
+            f"{known[0].path} has the {known[0].layout.name} layout, in which the first action is a dummy, but "
+            f"{alike[0]} begins with an action; add --action-shift 1 if row t led to frame t, or else --action-shift 0"
+        )
+    strangers = others.keys() - {*alike}
+    left_out.report((str(path), "it does not have the layout of the other files") for path in sorted(strangers))
+    return [demo for demo in demos if demo.path not in strangers]
+
+
+def find_demos(source: Path, args: Arrays) -> list[Demo]:
     paths = stores.find_stores(source)
     if not paths or source.is_file():
         stores.refuse_unsupported(source)
     if not paths:
         raise UserError(f"{source} is no HDF5, npz or zarr file, and no folder with such files")
-    stores.require_reader(paths[0])
+    if stores.store_format(paths[0]) == "zarr":
+        require_extra("zarr", "zarr")
     if paths == [source]:
         return list(list_demos(source, source.resolve().name, args))
     report_unused([source], {os.path.abspath(path) for path in paths})
@@ -269,10 +280,7 @@ def find_demos(source: Path, args: Arrays | None = None) -> list[Demo]:
         for path in tqdm(paths, "looking at files", disable=None)
         for demo in list_demos(path, str(path.relative_to(source)), args)
     ]
-    if any(demo.layout.name != "unknown" for demo in demos):
-        others = dict.fromkeys(demo.path for demo in demos if demo.layout.name == "unknown")
-        left_out.report((str(path), "it does not have the layout of the other files") for path in others)
-        demos = [demo for demo in demos if demo.layout.name != "unknown"]
+    demos = of_one_layout(demos, args)
     if {demo.name.partition("/")[0] for demo in demos} == {*SPLITS}:
         for demo in demos:
             demo.split = demo.name.partition("/")[0]
@@ -280,12 +288,12 @@ def find_demos(source: Path, args: Arrays | None = None) -> list[Demo]:
 
 
 def listing(demo: Demo, problem: str, args: Arrays, *flags: str) -> UserError:
-    """An error that shows what a file holds, and a command to try."""
+    """An error that shows what a file holds, and the command with `flags` to try."""
     keys = sorted(demo.entries, key=lambda key: not key.startswith(f"{demo.group}/"))
-    arrays = ", ".join(f"{key} {demo.entries[key].dtype} {demo.entries[key].shape}" for key in keys[:MAX_LISTED])
-    more = f" and {len(keys) - MAX_LISTED} more" if keys[MAX_LISTED:] else ""
+    arrays = some_of([f"{key} {demo.entries[key].dtype} {demo.entries[key].shape}" for key in keys], MAX_LISTED)
     command = python_command("import_data.py", "arrays", str(args.folder), "--name", args.name, *flags)
-    return UserError(f"{demo.path} {problem}. Its arrays: {arrays or 'none'}{more}. Try `{command}`")
+    advice = f"Try `{command}`" if flags else "The frames of an episode must be stacked in one array"
+    return UserError(f"{demo.path} {problem}. Its arrays: {arrays or 'none'}. {advice}")
 
 
 def check_pickles(demos: list[Demo], args: Arrays) -> None:
@@ -309,10 +317,12 @@ def choose_arrays(demos: list[Demo], args: Arrays) -> tuple[str, list[str]]:
     cameras = sorted({name for demo in demos for name in demo.cameras})
     demo = next((demo for demo in demos if demo.cameras), demos[0])
     if not cameras:
-        largest = max(demo.entries, key=lambda key: np.prod(demo.entries[key].shape[1:]), default="KEY")
+        candidates = [key for key, entry in demo.entries.items() if entry.may_be_frames]
+        largest = max(candidates, key=lambda key: np.prod(demo.entries[key].shape[1:]), default=None)
+        flags = ("--frames", re.sub(r"\d+(?=/)", "*", largest, count=1)) if largest else ()
         problem = f"holds no camera images{f' under {args.frames}' if args.frames else ''}"
         problem += ": no array of (frames, height, width, channels), of JPEGs or of PNGs"
-        raise listing(demo, problem, args, "--frames", re.sub(r"\d+(?=/)", "*", largest, count=1))
+        raise listing(demo, problem, args, *flags)
     is_unknown = demo.layout.name == "unknown"
     if is_unknown and len(cameras) > 1 and not args.camera:
         pattern, numbers = re.subn(r"\d+", "*", cameras[0], count=1)
@@ -349,7 +359,8 @@ def as_recording(demo: Demo, camera: str, features: list[str], args: Arrays) -> 
     elif missing:
         raise UserError(f"{demo.path} has no {missing[0]} for it")
     key = demo.key(camera)
-    total = demo.entries[key].shape[0]
+    total, *frame_shape = demo.entries[key].shape
+    media.check_resolution(*sorted([1, 1, *frame_shape])[-2:])
     rows = demo.rows or range(total)
     actions = Actions(np.empty((len(rows), 0)))
     with stores.open_store(demo.path) as file:
@@ -366,7 +377,7 @@ def as_recording(demo: Demo, camera: str, features: list[str], args: Arrays) -> 
             )
     if arrays:
         actions = join_arrays(demo.path, arrays, args.action_columns or ())
-        actions = by_position(actions, len(rows), action_shift(demo.layout, args))
+        actions = by_position(demo.path, actions, len(rows), action_shift(demo.layout, args))
     frames = np.arange(len(rows))
     read_frames = partial(stores.read_rows, demo.path, key, rows.start, episode=demo.episode)
     return Recording(
@@ -378,7 +389,7 @@ def as_recording(demo: Demo, camera: str, features: list[str], args: Arrays) -> 
         split=demo.split,
         read_frames=read_frames,
         # Earlier imports lack that frame, and --add must know their recordings.
-        fingerprint=fingerprints.of_frames(read_frames, len(rows) - 1) if demo.has_final_frame else "",
+        fingerprint=frame_fingerprint(read_frames, len(rows) - 1) if demo.has_final_frame else "",
         skip_if_broken=True,
         action_names=actions.titles,
         logged=actions.logged,
@@ -394,8 +405,6 @@ def convention_of(layout: Layout, is_encoded: bool) -> Convention:
 
 
 def read_arrays(args: Arrays) -> list[Recording]:
-    if args.source_fps is not None and not 0 < args.source_fps < np.inf:
-        raise UserError("--source-fps must be positive")
     chosen = args.episode_range()
     demos = find_demos(args.folder, args)[chosen.start : chosen.stop]
     if not demos:
@@ -416,15 +425,12 @@ def read_arrays(args: Arrays) -> list[Recording]:
     if demos[0].group and demos[0].layout.episodes is None:
         print(f"groups such as {demos[0].group} are taken as episodes; --frames overrules this")
     recordings = []
-    assumed = []
+    assumed = {}
     for demo in demos:
         with skipping(demo.path, demo.name):
             recordings.append(as_recording(demo, camera, features, args))
-            assumed.append(convention_of(demo.layout, is_encoded=len(demo.entries[demo.key(camera)].shape) < 3))
-    recordings = as_upright_rgb(recordings, args, assumed)
+            assumed[demo.name] = convention_of(demo.layout, is_encoded=len(demo.entries[demo.key(camera)].shape) < 3)
+    recordings = as_upright_rgb(with_stated_splits(recordings, args), args, assumed)
     if args.actions and recordings:
         add_actions(recordings, args.actions, args)
-    if {recording.split for recording in recordings} != {*SPLITS}:  # --episodes may leave one of them empty
-        for recording in recordings:
-            recording.split = None
     return recordings

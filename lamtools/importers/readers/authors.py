@@ -7,7 +7,6 @@ import io
 import itertools
 import math
 import os
-import shutil
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -21,7 +20,7 @@ import tyro
 from PIL import Image
 
 from common import media
-from common.cli import UserError, in_processes, refuse_pointer, write_arrays, write_json
+from common.cli import UserError, in_processes, refuse_pointer, require_room, write_arrays, write_json
 from common.sim.distractors import DistractorConfig
 from common.system import cpu_count
 from common.tasks import get_task
@@ -154,8 +153,7 @@ def import_published(args: Authors, folder: Path, settings: dict[str, Any], shar
                 gigabytes += size / 1e9
         (folder / split).mkdir(parents=True, exist_ok=True)
     print(f"{folder}: {gigabytes:.2f} GB to write")
-    if gigabytes > shutil.disk_usage(folder).free / 1e9:
-        raise UserError("Less is free. Take another --data-dir, or add --max-transitions or --renders distractor")
+    require_room(folder, gigabytes * 1e9, "take another --data-dir, or add --max-transitions or --renders distractor")
 
     # What make_dataset.py keeps too, so that rollouts look as the data do: in front of all clips, squashed.
     settings |= asdict(DistractorConfig(num_videos=0, fit="squash")) | {"camera_scale": None, "color_scale": None}

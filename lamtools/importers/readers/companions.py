@@ -13,11 +13,10 @@ from lamtools.importers import actions
 from lamtools.importers.actions.choice import CHOOSE
 from lamtools.importers.actions.clock import Timing
 from lamtools.importers.actions.exports import INDEX, Exported, read_index, table_stem
+from lamtools.importers.files.left_out import some_of
 from lamtools.importers.files.stores import is_dataset
 from lamtools.importers.recordings import SPLITS, Recording, Settings
 from lamtools.robot.sources import file_stem
-
-MAX_STRAY = 20  # action files that a warning names
 
 
 def find_companion(folder: Path, clip: Path, root: Path, suffixes: tuple[str, ...]) -> Path | None:
@@ -116,8 +115,7 @@ def add_actions(recordings: list[Recording], folder: Path, args: Settings) -> se
     tables = (path for path in folder.rglob("[!.]*") if path.suffix.lower() in actions.SUFFIXES)
     stray = sorted({path for path in tables if not is_dataset(path.parent)} - {*paths, *index})
     if stray and len(paths) < len(found):
-        more = f" and {len(stray) - MAX_STRAY:,} more" if stray[MAX_STRAY:] else ""
-        print(f"warning: action files that match no recording: {', '.join(map(str, stray[:MAX_STRAY]))}{more}")
+        print(f"warning: action files that match no recording: {some_of(stray, 20)}")
     header = None if args.action_header is None else args.action_header == "yes"
     headerless = any(map(actions.starts_with_data, paths))
     timing = Timing(args.time_column, args.log_start, args.action_shift or 0, args.log_gaps == "rest")
@@ -129,7 +127,7 @@ def add_actions(recordings: list[Recording], folder: Path, args: Settings) -> se
     for recording, path in zip(recordings, paths):
         times = recording.times if recording.has_clock else None
         read = actions.load_actions(
-            path, len(recording.times), times, columns, header, headerless, timing, index.get(path)
+            path, len(recording.times), times, columns, header, headerless, timing, index.get(path), recording.images
         )
         taken |= dict.fromkeys(read.names or (), path)
         left_out |= dict.fromkeys(read.left_out, path)
@@ -148,11 +146,12 @@ def add_actions(recordings: list[Recording], folder: Path, args: Settings) -> se
         if read.names:  # the first table with these names sets their order
             order = orders.setdefault(frozenset(read.names), read.names)
             if order != read.names:
-                places = [read.names.index(name) for name in order]
+                place_of = {name: place for place, name in enumerate(read.names)}
+                places = [place_of[name] for name in order]
                 recording.action = read.values[:, places]
                 recording.action_names = read.titles and [read.titles[place] for place in places]
         for note in (f"action columns: {', '.join(order) if read.names else width}", *read.notes):
             notes[note].append(path)
     for note, files in notes.items():
-        print(f"{files[0]}{f' and {len(files) - 1} more' if files[1:] else ''}: {note}")
+        print(f"{some_of(files, 1)}: {note}")
     return {os.path.abspath(path) for path in (*paths, folder / INDEX)}

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
-from pathlib import Path, PurePosixPath
+from pathlib import PurePosixPath
 from typing import Any
 
 import numpy as np
 
+from common.cli import parse_json
 from lamtools.importers.actions.choice import END_FLAG, EPISODE, NOT_ACTIONS, OBSERVATION
-from lamtools.importers.files.stores import Entry, list_arrays
+from lamtools.importers.files.stores import Entry
 
 ALOHA_FPS = 50  # a constant of its recorder, which the files do not store
 ACTION_KEY = re.compile(r"(.*[/_.])?(act|action|control|ctrl|command|cmd)s?([/_.].*)?", re.IGNORECASE)
@@ -45,9 +45,13 @@ def is_bare(file: Any) -> bool:
     return not {"env_args", "macros_image_convention"} & {*attributes(file)}
 
 
+def has_dummy_action(file: Any) -> bool:
+    """Whether zeros stand beside the first frame, as they do where each action is stored with the frame it led to."""
+    return not np.any(file["action"][:1])
+
+
 def is_drq(file: Any) -> bool:
-    """Channels first, and a dummy action beside the first frame."""
-    return file["observation"].shape[-1] > 4 and not np.any(file["action"][:1])
+    return file["observation"].shape[-1] > 4 and has_dummy_action(file)  # its channels come first
 
 
 DEMOS = Layout("robomimic", "obs", None, episodes="data/*", actions="actions")
@@ -72,7 +76,7 @@ LAYOUTS = (  # the first that fits is taken
     ),
     # The next three store each action with the frame that it led to.
     Layout("V-D4RL", "observation", None, action_shift=1, ends="step_type:last", marks=("action", "step_type")),
-    Layout("V-D4RL npz", "image", None, action_shift=1, marks=("action", "discount")),
+    Layout("V-D4RL npz", "image", None, action_shift=1, marks=("action", "discount"), check=has_dummy_action),
     Layout("DrQ", "observation", None, action_shift=1, marks=("observation", "action"), check=is_drq),
     Layout("LAPO's Procgen", "obs", None, actions="ta", ends="done:last", marks=("ta", "done")),
     Layout(
@@ -92,13 +96,12 @@ def attributes(file: Any) -> Mapping[str, Any]:
     return getattr(file["data"], "attrs", {}) if "data" in file else {}
 
 
-def find_layout(file: Any, arrays: Mapping[str, Entry] | None = None) -> Layout:
-    arrays = list_arrays(Path(file.filename), file) if arrays is None else arrays
+def find_layout(file: Any, arrays: Mapping[str, Entry]) -> Layout:
     for layout in LAYOUTS:
         patterns = map(as_regex, (f"{layout.episodes}/{layout.images}", *layout.marks))
         if all(any(map(pattern.match, arrays)) for pattern in patterns) and (not layout.check or layout.check(file)):
             stored = attributes(file)
-            fps = json.loads(stored.get("env_args", "{}")).get("env_kwargs", {}).get("control_freq")
+            fps = parse_json(stored.get("env_args", "{}"), "its env_args").get("env_kwargs", {}).get("control_freq")
             is_opengl = stored.get("macros_image_convention") in ("opengl", b"opengl")
             return replace(layout, fps=fps or layout.fps, upside_down=is_opengl or layout.upside_down)
     return UNKNOWN

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import fnmatch
 import functools
 import itertools
-import json
+import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -19,18 +20,17 @@ import tyro
 from tqdm import tqdm
 
 from common import media
-from common.cli import UserError, refuse_pointer
-from lamtools.importers.actions import Actions, by_position, is_damaged, join_arrays
-from lamtools.importers.actions.choice import CHOOSE, ChoiceError
-from lamtools.importers.files import video_index
-from lamtools.importers.files.robots import choose_actions, choose_camera, decode_image, skipping
-from lamtools.importers.files.stores import refuse_unsupported
-from lamtools.importers.readers import fingerprints, numbering
+from common.cli import UserError, parse_json, read_json, refuse_pointer
+from lamtools.importers.actions import Actions, by_position, join_arrays
+from lamtools.importers.actions.choice import ChoiceError
+from lamtools.importers.files.left_out import skipping, some_of
+from lamtools.importers.files.stores import choose_actions, choose_camera, decode_image, refuse_unsupported
 from lamtools.importers.readers.companions import add_actions
-from lamtools.importers.readers.pixels import as_upright_rgb
-from lamtools.importers.recordings import Recording, Settings
+from lamtools.importers.readers.pixels import as_upright_rgb, packet_fingerprint
+from lamtools.importers.recordings import UNLISTED, Recording, Settings, with_stated_splits
 
 MAX_TASKS = 10  # that are listed
+HELD_OUT = re.compile(r"(val|test|eval|dev).*", re.IGNORECASE)  # names of splits
 ORDER_COLUMNS = ("frame_index", "index", "timestamp")  # the first one that a table has orders an episode's rows
 
 
@@ -65,7 +65,7 @@ def read_info(root: Path) -> dict[str, Any]:
     if not (root / "meta/info.json").exists():
         refuse_unsupported(root)
     with media.naming(root / "meta/info.json"):
-        info = json.loads((root / "meta/info.json").read_bytes())
+        info = read_json(root / "meta/info.json")
         if missing := [key for key in ("codebase_version", "fps", "features") if not info.get(key)]:
             raise ValueError(f"it has no {missing[0]}; LeRobot v2 and v3 are supported")
         names = {name: flat_names(feature.get("names")) for name, feature in info["features"].items()}
@@ -94,7 +94,7 @@ def read_listing(root: Path, info: dict[str, Any], camera: str) -> dict[int, dic
         for number, line in enumerate(lines, 1):
             if line.strip():
                 with skipping(path, f"line {number}"):
-                    entry = json.loads(line)
+                    entry = parse_json(line, path)
                     listing[int(entry["episode_index"])] = entry
         return listing
     for path in sorted((root / "meta/episodes").rglob("[!.]*.parquet")):
@@ -124,11 +124,24 @@ def task_of(entry: dict[str, Any]) -> str:
     return tasks if isinstance(tasks, str) else "; ".join(sorted(map(str, tasks)))
 
 
+def stated_split(root: Path, info: dict[str, Any], number: int) -> str | None:
+    """The split that info.json gives an episode; None if that holds none out. A held-out range overrules train."""
+    splits = info.get("splits") or {}
+    if not any(map(HELD_OUT.fullmatch, splits)):
+        return None
+    names = []
+    for name, span in splits.items():
+        if not (match := re.fullmatch(r"(\d*):(\d*)", str(span))):
+            raise ChoiceError(f"{root / 'meta/info.json'}: the split {name} is not START:STOP; --test makes a new one")
+        if int(match[1] or 0) <= number < float(match[2] or "inf"):
+            names.append(name)
+    return "test" if any(map(HELD_OUT.fullmatch, names)) else "train" if names else UNLISTED
+
+
 def of_tasks(listing: dict[int, dict[str, Any]], args: Lerobot) -> dict[int, dict[str, Any]]:
     """The episodes of the tasks that --task selects. Prints the tasks, if there are several."""
     counts = Counter(map(task_of, listing.values()))
-    listed = ", ".join(f"{task!r} ({count:,})" for task, count in counts.most_common(MAX_TASKS))
-    listed += f" and {len(counts) - MAX_TASKS:,} more" if len(counts) > MAX_TASKS else ""
+    listed = some_of([f"{task!r} ({count:,})" for task, count in counts.most_common()], MAX_TASKS)
     chosen = set() if args.task else {*counts}
     for wanted in args.task or ():
         matching = {task for task in counts if task == wanted or fnmatch.fnmatchcase(task, wanted)}
@@ -139,6 +152,75 @@ def of_tasks(listing: dict[int, dict[str, Any]], args: Lerobot) -> dict[int, dic
         advice = f"--task takes {len(chosen):,}" if args.task else "some of each are held out, and --task selects some"
         print(f"tasks, with their numbers of episodes: {listed}; {advice}")
     return {number: entry for number, entry in listing.items() if task_of(entry) in chosen}
+
+
+# After an episode is deleted by hand, some of the listing, the tables and the videos are renumbered and others not.
+# Every later episode would then get another's frames, although only two look broken.
+
+
+def number_in_name(path: Path) -> int | None:
+    """The episode of a file in version 2.1."""
+    match = re.fullmatch(r"episode_(\d+)", path.stem)
+    return int(match[1]) if match else None
+
+
+def numbers_in_table(path: Path) -> set[int]:
+    """The values of its episode_index; none if it cannot be read, which is reported later."""
+    with contextlib.suppress(UserError), media.naming(path), pq.ParquetFile(path) as file:
+        column = file.read(["episode_index"])["episode_index"].to_numpy()
+        return {*map(int, np.unique(np.concatenate(column) if column.dtype == object else column))}
+    return set()
+
+
+def misnumbered(root: Path, cause: str, first: int) -> UserError:
+    return UserError(
+        f"{root} does not number its episodes alike: {cause}, so later episodes may get another's frames. "
+        f"Give each episode one number in all its files, or import those before it with --episodes :{first}"
+    )
+
+
+def goes_by_names(root: Path, listed: set[int], camera: str | None, chosen: range) -> bool:
+    """Whether the tables' names tell their episodes, although their episode_index differs. UserError if nothing does.
+
+    listed: the episodes in meta/. camera: one whose videos should all be there.
+    """
+    inside = {path: numbers_in_table(path) for path in sorted((root / "data").rglob("[!.]*.parquet"))}
+    named = {path: number for path in inside if (number := number_in_name(path)) is not None}
+    renamed = [path for path, number in named.items() if inside[path] - {number}]
+    parts = {}
+    if len(named) == len(inside):
+        parts["table"] = {*named.values()}
+    elif all(inside.values()):
+        parts["table"] = {number for numbers in inside.values() for number in numbers}
+    videos = [path for path in (root / "videos").rglob("episode_*") if camera in path.parts]
+    if numbers := {number for path in videos if (number := number_in_name(path)) is not None}:
+        parts["video"] = numbers
+
+    for part, numbers in parts.items():
+        missing = listed - numbers
+        surplus = numbers - listed
+        # One of the two alone is a lost file, or a recording that was interrupted.
+        if (missing and surplus) or (renamed and (missing or surplus)):
+            causes = [f"episode {min(missing)} has no {part}"] if missing else []
+            causes += [f"meta/ lacks episode {min(surplus)}, which has a {part}"] if surplus else []
+            if (first := min({*missing, *surplus, *map(named.__getitem__, renamed)})) < chosen.stop:
+                raise misnumbered(root, " and ".join(causes), first)
+    if renamed:
+        print(f"{some_of(renamed, 1)}: episode_index is not that of the file's name, by which its video is found")
+    return bool(renamed) and len(named) == len(inside)
+
+
+def check_lengths(root: Path, lengths: dict[int, tuple[int, int]]) -> None:
+    """Refuses videos that are as long as their neighbours' tables. lengths: each episode's rows and frames."""
+    for step in (1, -1):
+        moved = [
+            number
+            for number, (rows, frames) in lengths.items()
+            if frames != rows and number + step in lengths and frames == lengths[number + step][0]
+        ]
+        if len(moved) > 1 and 2 * len(moved) >= sum(number >= min(moved) for number in lengths):
+            first = min(moved)
+            raise misnumbered(root, f"the video of episode {first} is as long as episode {first + step}", first)
 
 
 def read_tables(root: Path, features: list[str], chosen: range, by_name: bool = False) -> dict[int, list[pd.DataFrame]]:
@@ -158,7 +240,7 @@ def read_tables(root: Path, features: list[str], chosen: range, by_name: bool = 
                 if table[name].dtype == object:  # lists of one number
                     table[name] = np.concatenate(table[name].tolist())
             if by_name:
-                table["episode_index"] = numbering.number_in_name(path)
+                table["episode_index"] = number_in_name(path)
             for number, rows in table.assign(file=path, row=np.arange(len(table))).groupby("episode_index"):
                 if int(number) in chosen:
                     episodes[int(number)].append(rows)
@@ -188,10 +270,7 @@ def named_actions(
         for name in features:
             values = np.stack(rows[name].tolist()) if rows[name].dtype == object else rows[name].to_numpy()
             arrays[name] = np.array(values.tolist()) if values.dtype == object else values
-        actions = join_arrays(path, arrays, columns, names)
-        for column in np.flatnonzero(is_damaged(actions.values[:-1]).any(axis=0)):
-            raise ValueError(f"{(actions.titles or [])[column]} has values that are not finite; {CHOOSE}")
-    return actions
+        return join_arrays(path, arrays, columns, names)
 
 
 def is_whole(rows: pd.DataFrame, entry: dict[str, Any]) -> bool:
@@ -244,7 +323,7 @@ def table_frames(root: Path, camera: str, places: list[tuple[Path, int]], number
                 image = next(cell for row, cell in cells if row == wanted).as_py()
                 if isinstance(image, dict):
                     image = image.get("bytes") or (root / image["path"]).read_bytes()
-                yield decode_image(image, deep=True)
+                yield decode_image(image)
 
 
 def read_lerobot(args: Lerobot) -> list[Recording]:
@@ -269,10 +348,10 @@ def read_lerobot(args: Lerobot) -> list[Recording]:
                 files.append(video_name(info, camera, entry))
     fetch(args.folder, ["data/*", *files])
     has_all_videos = camera in videos and (Path(args.folder).is_dir() or not (args.episodes or args.task))
-    by_name = numbering.goes_by_names(root, {*everything}, camera if has_all_videos else None, chosen)
+    by_name = goes_by_names(root, {*everything}, camera if has_all_videos else None, chosen)
     tables = read_tables(root, features, chosen, by_name)
 
-    frame_checksums = functools.lru_cache(4)(video_index.frame_checksums)  # in v3.0 a video holds many episodes
+    frame_checksums = functools.lru_cache(4)(media.frame_checksums)  # in v3.0 a video holds many episodes
     starts = defaultdict(list)
     for entry in everything.values():
         starts[entry.get("chunk_index"), entry.get("file_index")].append(entry.get("from_timestamp") or 0)
@@ -293,7 +372,7 @@ def read_lerobot(args: Lerobot) -> list[Recording]:
                 lengths[number] = (len(rows), len(stored))
                 in_video = starts[listing[number].get("chunk_index"), listing[number].get("file_index")]
                 times = episode_times(clip, stored, rows, listing[number], info["fps"], in_video)
-                fingerprint = fingerprints.of_packets(checksums[np.searchsorted(stored, times)])
+                fingerprint = packet_fingerprint(checksums[np.searchsorted(stored, times)])
             else:
                 clip = rows["file"].iloc[0]
                 if not is_whole(rows, listing[number]):
@@ -301,14 +380,24 @@ def read_lerobot(args: Lerobot) -> list[Recording]:
                 times = frames / info["fps"]
                 read_frames = functools.partial(table_frames, root, camera, list(zip(rows["file"], rows["row"])))
             actions = named_actions(rows, features, args.action_columns or (), info["names"])
-            actions = by_position(actions, len(rows), args.action_shift or 0)
-            recording = Recording(clip, name, times, frames, actions.values, action_names=actions.titles)
-            recording = replace(
-                recording, logged=actions.logged, fingerprint=fingerprint, task=task_of(listing[number])
+            actions = by_position(rows["file"].iloc[0], actions, len(rows), args.action_shift or 0)
+            recording = Recording(
+                clip,
+                name,
+                times,
+                frames,
+                actions.values,
+                split=stated_split(root, info, number) if args.test is None else None,
+                read_frames=read_frames,
+                skip_if_broken=True,
+                action_names=actions.titles,
+                logged=actions.logged,
+                fingerprint=fingerprint,
+                task=task_of(listing[number]),
             )
-            recordings.append(replace(recording, read_frames=read_frames, skip_if_broken=True))
-    numbering.check_lengths(root, lengths)
-    recordings = as_upright_rgb(recordings, args)
+            recordings.append(recording)
+    check_lengths(root, lengths)
+    recordings = as_upright_rgb(with_stated_splits(recordings, args), args)
     if args.actions and recordings:
         add_actions(recordings, args.actions, args)
     return recordings

@@ -1,10 +1,11 @@
-"""Turns the frames of any source into upright 8-bit RGB, and prints what was assumed about them."""
+"""Turns the frames of any source into upright 8-bit RGB, prints what was assumed, and takes their fingerprints."""
 
 from __future__ import annotations
 
 import contextlib
+import hashlib
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -14,14 +15,16 @@ from tqdm import tqdm
 
 from common import media
 from common.cli import UserError
-from lamtools.importers.files import video_index
-from lamtools.importers.readers import fingerprints
+from lamtools.importers.files.left_out import some_of
 from lamtools.importers.recordings import Recording, Settings, decoded, without_broken
 
 Reader = Callable[[np.ndarray], Iterator[np.ndarray]]  # frames by their numbers
 FULL_16_BITS = (0.0, 65535.0)
 DEPTH_RECORDINGS = 50  # from which the range of depth maps is inferred
-DEPTH_FRAMES = 5  # of each
+RANGE_FRAMES = 5  # of a recording, from which the range of its pixels is inferred
+FINGERPRINT_FRAMES = 16
+OVERSHOOT = 0.25  # the share of their range by which resizing may push floats beyond black and white
+HDR_TRANSFERS = {16: "PQ", 18: "HLG"}  # by their numbers in ITU-T H.273
 
 
 @dataclass(frozen=True)
@@ -31,11 +34,12 @@ class Convention:
     flip: str = "none"
     channels: str = "rgb"
     pixel_range: tuple[float, float] | None = None
+    white: int = 255  # of colors that are not stored as bytes
 
     def apply(self, pixels: np.ndarray) -> np.ndarray:
         if self.pixel_range:
             pixels = stretched(pixels, *self.pixel_range)
-        frame = media.flipped(as_frame(pixels), self.flip)
+        frame = media.flipped(as_frame(pixels, self.white), self.flip)
         return frame[..., ::-1] if self.channels == "bgr" else frame
 
     def describe(self) -> str:
@@ -45,22 +49,24 @@ class Convention:
         if self.pixel_range:
             low, high = self.pixel_range
             text += f", {low:g} and less is black, {high:g} and more white (--pixel-range {low:g} {high:g})"
+        elif self.white == 1:
+            text += ", 1 is white (--pixel-range 0 1)"
         return text
 
 
-def as_frame(pixels: np.ndarray) -> np.ndarray:
-    """uint8 (H, W, 3) of a frame with its channels first, last or absent, in integers up to 255 or floats up to 1."""
+def as_frame(pixels: np.ndarray, white: int) -> np.ndarray:
+    """uint8 (H, W, 3) of a frame with its channels first, last or absent, and values from 0 to `white`."""
     if pixels.ndim == 2:
         pixels = pixels[..., None]
     if pixels.shape[2] > 4:
         channels = 1 if len(pixels) == 4 else 3
         pixels = np.moveaxis(pixels[-channels:], 0, -1)  # of a stack of frames, the newest
     if pixels.dtype != np.uint8:
-        if not 0 <= pixels.min() <= pixels.max() <= 255:
-            cause = f"its pixels range from {pixels.min()} to {pixels.max()}, not within 0 to 255"
+        margin = OVERSHOOT * white if pixels.dtype.kind == "f" else 0
+        if not -margin <= pixels.min() <= pixels.max() <= white + margin:
+            cause = f"its pixels range from {pixels.min()} to {pixels.max()}, not within 0 to {white}"
             raise ValueError(f"{cause}; --pixel-range gives the values of black and white")
-        scale = 255 if pixels.dtype.kind == "f" and pixels.max() <= 1.001 else 1
-        pixels = np.round(pixels * scale).astype(np.uint8)
+        pixels = np.round(pixels.clip(0, white) * (255 // white)).astype(np.uint8)
     return pixels.repeat(3, axis=2) if pixels.shape[2] == 1 else pixels[..., :3]
 
 
@@ -77,11 +83,37 @@ def converted(path: Path, read: Reader, convention: Convention, numbers: np.ndar
 
 
 def video_frames(recording: Recording, numbers: np.ndarray) -> Iterator[np.ndarray]:
-    return decoded(replace(recording, times=recording.times[numbers], action=np.empty((len(numbers), 0))), deep=True)
+    return media.frames_at(recording.clip, recording.times[numbers], recording.skip_if_broken, deep=True)
 
 
 def stored_frames(recording: Recording) -> Reader:
     return recording.read_frames or partial(video_frames, recording)
+
+
+def sample(read: Reader, length: int, count: int) -> Iterator[np.ndarray]:
+    """Evenly spaced frames, from the first to the last of `length`."""
+    return read(np.unique(np.linspace(0, length - 1, count).astype(int))) if length else iter(())
+
+
+def packet_fingerprint(checksums: np.ndarray) -> str:
+    """Identifies frames of a video by their `frame_checksums`, in any container and under any name."""
+    return hashlib.sha256(checksums.astype("<u4").tobytes()).hexdigest()[:16]
+
+
+def frame_fingerprint(read: Reader, length: int) -> str:
+    """Identifies images or arrays by their number and a sample. It is empty if they cannot be read."""
+    digest = hashlib.sha256(str(length).encode())
+    with contextlib.suppress(UserError):  # reported when the recording is written
+        for pixels in sample(read, length, FINGERPRINT_FRAMES):
+            digest.update(pixels.tobytes())
+        return digest.hexdigest()[:16]
+    return ""
+
+
+def white_of_floats(recording: Recording) -> int:
+    """1 or 255. `as_frame` checks every frame against this guess, and so refuses a range between the two."""
+    frames = sample(stored_frames(recording), len(recording.frames), RANGE_FRAMES)
+    return 255 if any(pixels.max() > 16 for pixels in frames) else 1
 
 
 def is_depth(pixels: np.ndarray) -> bool:
@@ -94,9 +126,8 @@ def depth_range(recordings: list[Recording]) -> tuple[float, float]:
     samples = [np.empty(0)]
     is_16_bits = True
     for recording in recordings[:: -(-len(recordings) // DEPTH_RECORDINGS)]:
-        numbers = np.unique(np.linspace(0, len(recording.frames) - 1, DEPTH_FRAMES).astype(int))
         with contextlib.suppress(UserError):  # reported when the recording is written
-            for pixels in stored_frames(recording)(numbers):
+            for pixels in sample(stored_frames(recording), len(recording.frames), RANGE_FRAMES):
                 is_16_bits &= pixels.dtype.kind != "f" and pixels.max() <= 65535
                 samples.append(pixels.ravel()[:: 1 + 2 * (pixels.size // 100_000)].astype(np.float64))
     values = np.concatenate(samples)
@@ -139,31 +170,33 @@ def blank_problem(recording: Recording) -> str | None:
 def warn_of_hdr(videos: set[Path]) -> None:
     formats = {}
     for video in sorted(videos):
-        with contextlib.suppress(UserError):
-            if name := video_index.hdr_format(video):
+        with contextlib.suppress(UserError), media.open_video(video) as (_, stream):
+            if name := HDR_TRANSFERS.get(stream.codec_context.color_trc):
                 formats[video] = name
     if formats:
-        video, name = next(iter(formats.items()))
-        more = f" and {len(formats) - 1} more" if len(formats) > 1 else ""
-        print(f"warning: {video}{more}: HDR ({name}) is not tone-mapped, so its colors are pale; convert it to SDR")
+        videos, name = some_of([*formats], 1), next(iter(formats.values()))
+        print(f"warning: {videos}: HDR ({name}) is not tone-mapped, so its colors are pale; convert it to SDR")
 
 
 def as_upright_rgb(
-    recordings: list[Recording], args: Settings, assumed: Sequence[Convention] | None = None
+    recordings: list[Recording], args: Settings, assumed: Mapping[str, Convention] | None = None
 ) -> list[Recording]:
-    """The recordings with frames that follow the flags, or else what is `assumed` of each; without blank ones.
+    """The recordings with frames that follow the flags, or else what is `assumed` by name; without blank ones.
 
     Those that have no fingerprint yet get one.
     """
     deep = set()
+    whites = {}
     varied = set()  # the recordings whose first frame is enough to show that they are not blank
     for place, recording in enumerate(tqdm(recordings, "looking at frames", disable=None)):
         if not recording.fingerprint:
-            recording.fingerprint = fingerprints.of_frames(stored_frames(recording), len(recording.frames))
+            recording.fingerprint = frame_fingerprint(stored_frames(recording), len(recording.frames))
         with contextlib.suppress(UserError):
-            for first in stored_frames(recording)(recording.frames[:1]) if len(recording.frames) else ():
+            for first in sample(stored_frames(recording), len(recording.frames), 1):
                 if is_depth(first):
                     deep.add(place)
+                elif first.dtype.kind == "f" and not args.pixel_range:
+                    whites[place] = white_of_floats(recording)
                 elif first.ndim == 3 and first.shape[2] == 3 and not args.pixel_range and (first != first[0, 0]).any():
                     varied.add(recording.name)
     pixel_range = args.pixel_range or (
@@ -174,8 +207,9 @@ def as_upright_rgb(
     results = []
     conventions: Counter[Convention] = Counter()
     for place, recording in enumerate(recordings):
-        guess = assumed[place] if assumed else Convention()
-        convention = Convention(args.flip or guess.flip, args.channels or guess.channels, ranges.get(place))
+        guess = assumed[recording.name] if assumed else Convention()
+        flip, channels = args.flip or guess.flip, args.channels or guess.channels
+        convention = Convention(flip, channels, ranges.get(place), whites.get(place, 255))
         conventions[convention] += 1
         if recording.read_frames or convention != Convention():
             read_frames = partial(converted, recording.clip, stored_frames(recording), convention)

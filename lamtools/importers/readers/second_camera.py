@@ -12,7 +12,7 @@ import numpy as np
 
 from common import media
 from common.cli import UserError
-from lamtools.importers.dataset.identity import MAX_NAMED
+from lamtools.importers.files.left_out import some_of
 from lamtools.importers.recordings import Recording, Settings, frames_of, without_broken
 
 MAX_FRAMES_APART = 3  # at the ends of two recordings, in frames of the slower camera
@@ -96,8 +96,7 @@ def with_second_camera(recordings: list[Recording], seconds: list[Recording], ar
         tiled.append(first)
     tiled = without_broken(tiled, lambda recording: problems.get(recording.name))
     if unused := [name for name in others if name not in problems]:
-        more = f" and {len(unused) - MAX_NAMED:,} more" if unused[MAX_NAMED:] else ""
-        print(f"left out: {', '.join(unused[:MAX_NAMED])}{more}: no view of --camera {camera}")
+        print(f"left out: {some_of(unused)}: no view of --camera {camera}")
     return tiled
 
 

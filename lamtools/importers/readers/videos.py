@@ -16,11 +16,9 @@ from common import media
 from common.cli import UserError
 from lamtools.importers import masks
 from lamtools.importers.dataset import resume
-from lamtools.importers.files import video_index
 from lamtools.importers.files.folders import Clip, find_clips, report_unused, search_clips
-from lamtools.importers.readers import fingerprints
 from lamtools.importers.readers.companions import add_actions, check_distinct, companion
-from lamtools.importers.readers.pixels import as_upright_rgb
+from lamtools.importers.readers.pixels import as_upright_rgb, packet_fingerprint
 from lamtools.importers.recordings import SPLITS, Recording, Settings
 
 
@@ -40,8 +38,8 @@ class Videos(Settings):
     """frame rate of folders of images, from which --fps then takes some; None: --fps"""
 
 
-def read_images(folder: Path, names: list[str], numbers: np.ndarray, deep: bool = False) -> Iterator[np.ndarray]:
-    return (media.read_image(folder / names[number], deep) for number in numbers)
+def read_images(folder: Path, names: list[str], numbers: np.ndarray) -> Iterator[np.ndarray]:
+    return (media.read_image(folder / names[number], deep=True) for number in numbers)
 
 
 def as_recording(clip: Clip, split: str | None, args: Videos) -> Recording:
@@ -53,10 +51,10 @@ def as_recording(clip: Clip, split: str | None, args: Videos) -> Recording:
             )
         times = np.arange(len(clip.images)) / (args.source_fps or args.fps or 1)
     elif clip.path.suffix.lower() == ".gif":
-        times = video_index.frame_times(clip.path)
+        times = media.frame_times(clip.path)
     else:
-        times, checksums = video_index.frame_checksums(clip.path)
-        fingerprint = fingerprints.of_packets(checksums)
+        times, checksums = media.frame_checksums(clip.path)
+        fingerprint = packet_fingerprint(checksums)
     return Recording(
         clip.path,
         name=str(clip.path.relative_to(args.folder)),
@@ -64,9 +62,10 @@ def as_recording(clip: Clip, split: str | None, args: Videos) -> Recording:
         frames=np.arange(len(times)),
         action=np.empty((len(times), 0)),
         split=split,
-        read_frames=partial(read_images, clip.path, clip.images, deep=True) if clip.images else None,
+        read_frames=partial(read_images, clip.path, clip.images) if clip.images else None,
         has_clock=bool(not clip.images or args.source_fps or args.fps),
         fingerprint=fingerprint,
+        images=clip.images,
     )
 
 
@@ -93,8 +92,6 @@ def read_videos(args: Videos, only_frames: bool = False) -> list[Recording]:
     """only_frames: without masks and actions, and without listing unused files."""
     if (args.mask_labels and not args.masks) or ((args.action_columns or args.action_shift) and not args.actions):
         raise UserError("--mask-labels needs --masks, and --action-columns and --action-shift need --actions")
-    if args.source_fps is not None and not 0 < args.source_fps < np.inf:
-        raise UserError("--source-fps must be positive")
     has_splits = all((args.folder / split).is_dir() for split in SPLITS)
     if has_splits and args.test is not None:
         raise UserError(f"{args.folder} is already split into train and test; leave out --test")

@@ -1,0 +1,286 @@
+"""Cuts recordings into episodes of one time step, with one action for each transition, and splits them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+from functools import partial
+
+import numpy as np
+
+from common import media
+from common.action_columns import Column
+from common.cli import UserError
+from lamtools.importers.actions.action_kinds import parse_overrides
+from lamtools.importers.actions.clock import RESTS, Log
+from lamtools.importers.dataset.columns import with_columns
+from lamtools.importers.files import left_out
+from lamtools.importers.files.left_out import some_of
+from lamtools.importers.recordings import SPLITS, Recording, Settings
+
+SAME_STEP = 0.1  # the share by which the time steps within a dataset may differ
+MAX_THINNING = 4  # a recording that is slower still is rather a stray one than the rate of the dataset
+MIN_EXPLAINED = 0.9  # of the variance of a transition's mean action, by its last row
+
+# --- the time step ---
+
+
+def clock_ticks(times: np.ndarray) -> np.ndarray | None:
+    """The tick of a steady clock at which each frame was taken, despite jitter and drops. None if the rate varies."""
+    ticks = np.arange(len(times))
+    period, start = np.polyfit(ticks, times, 1)
+    gaps = np.diff(times)
+    if abs(times - start - period * ticks).max() < 0.5 * period and gaps.max() < 1.7 * np.median(gaps):
+        return ticks
+    steps = np.round(gaps / np.median(gaps)).clip(min=1)
+    period = gaps.sum() / steps.sum()
+    errors = gaps / period - steps
+    # Unlike jitter, a change of rate gives runs of errors with the same sign.
+    if np.percentile(abs(errors), 90) > 0.4 or errors[1:] @ errors[:-1] > errors @ errors / 2:
+        return None
+    return np.append(0, np.cumsum(steps))
+
+
+def frames_at_rate(recording: Recording, fps: float) -> np.ndarray:
+    """Indices of the frames on display every 1/fps seconds. Where a variable rate pauses, none is taken twice."""
+    times = recording.times
+    if len(times) < 2:
+        return np.arange(len(times))
+    period = np.median(np.diff(times))
+    if period <= 0:
+        raise UserError(f"{recording.clip}: most frames share their timestamps; use --stride instead of --fps")
+    if (ticks := clock_ticks(times)) is not None:
+        mean_period = (times[-1] - times[0]) / ticks[-1]
+        jitter = abs(np.diff(times) - np.diff(ticks) * mean_period).max()
+        stride = round(1 / (fps * mean_period))
+        tolerance = 0.01 + 2 * jitter / (times[-1] - times[0])  # the rate of a short clip is less certain
+        if jitter > 0.001 and stride and abs(stride * mean_period * fps - 1) < tolerance:  # more than rounding to ms
+            return np.unique(np.searchsorted(ticks, np.arange(0, ticks[-1] + 1, stride), "right") - 1)
+        period = min(period, mean_period)
+    if fps * period > 1.01:
+        raise UserError(f"{recording.clip} has {1 / period:.4g} frames per second, fewer than --fps {fps:g}")
+    beats = np.arange(times[0], times[-1] + media.SAME_TIME, 1 / fps)
+    return np.unique(np.searchsorted(times, beats + media.SAME_TIME, "right") - 1)
+
+
+def thinning(recordings: list[Recording], args: Settings, dataset_step: float | None) -> list[int]:
+    """For each recording, the factor by which it is too fast for the slowest one, or for the dataset that it joins.
+
+    UserError if that is no whole number, since some of its transitions would then be longer than others.
+    """
+    steps = [1 / args.fps if args.fps else one.period * (args.stride or 1) for one in recordings]
+    step = dataset_step or max(steps)
+    slowest = args.data_dir / args.name if dataset_step else recordings[steps.index(step)].clip
+    factors = [max(round(step / own), 1) if own else 1 for own in steps]
+    for recording, own, factor in zip(recordings, steps, factors):
+        limit = 1 if args.fps else np.inf if dataset_step else MAX_THINNING
+        if own and (abs(factor * own / step - 1) > SAME_STEP or factor > limit):
+            can_join = not dataset_step or recording.period < (1 + SAME_STEP) * step
+            raise UserError(
+                f"{recording.clip} gives {1 / own:.4g} frames per second and {slowest} {1 / step:.4g}, but a dataset "
+                f"has one time step; {f'take --fps {1 / step:.4g}, or ' if can_join else ''}import them apart"
+            )
+    if faster := [recording.name for recording, factor in zip(recordings, factors) if factor > 1]:
+        print(f"frames of {some_of(faster)} are skipped, so that all recordings have {1 / step:.4g} per second (--fps)")
+    return factors
+
+
+# --- cutting ---
+
+
+def merge_actions(action: np.ndarray, kept: np.ndarray, merges: list[str]) -> np.ndarray:
+    """One row for each step between the kept frames; `merges` says for each column how."""
+    merged = action[kept[1:] - 1]
+    for merge in {*merges} - {"last"}:
+        chosen = np.array(merges) == merge
+        rows = action[: kept[-1], chosen]
+        if merge == "nonzero":
+            latest = np.maximum.reduceat(np.where(rows != 0, np.arange(len(rows))[:, None], 0), kept[:-1])
+            part = np.take_along_axis(rows, np.maximum(latest, kept[:-1, None]), axis=0)
+        else:
+            part = np.add.reduceat(rows, kept[:-1])
+        if merge == "mean":
+            part = part / np.diff(kept)[:, None]
+        merged = merged.astype(np.result_type(merged, part))
+        merged[:, chosen] = part
+    return merged
+
+
+def merge_in_time(action: np.ndarray, log: Log, times: np.ndarray, merges: list[str]) -> np.ndarray:
+    """The same for the rows of a log, and frames at `times` on its clock."""
+    jitter = min(log.step, np.median(np.diff(times))) / 2  # a row just before a frame was taken with it
+    edges = np.searchsorted(log.start, times - jitter)
+    last = (edges[1:] - 1).clip(min=0)
+    merged = action[last].astype(np.result_type(action, np.float64) if {"sum", "mean"} & {*merges} else action.dtype)
+    durations = log.end - log.start
+    for place, merge in enumerate(merges):
+        values = action[:, place]
+        if merge == "nonzero":
+            latest = np.maximum.accumulate(np.where(values != 0, np.arange(len(values)), 0))
+            merged[:, place] = values[np.maximum(latest[last], np.minimum(edges[:-1], last))]
+        elif merge == "sum":  # a displacement is made within a step, however long the pause after it
+            steps = replace(log, end=np.minimum(log.end, log.start + log.step))
+            merged[:, place] = steps.totals(values.astype(np.float64), times)
+        elif merge == "mean":
+            covered = log.totals(durations, times).clip(min=1e-12)
+            merged[:, place] = log.totals(values.astype(np.float64) * durations, times) / covered
+    return merged
+
+
+def check_action_frames(recording: Recording, kept: np.ndarray, episode: np.ndarray) -> None:
+    """A table that skips frames must have a row for each transition, and none within one."""
+    rows = np.asarray(recording.action_frames)
+    missing = np.setdiff1d(kept[:-1][np.diff(episode) == 0], rows)
+    surplus = np.setdiff1d(rows, kept)
+    if len(missing) or len(surplus):
+        cause = f"no row for frame {missing[0]}" if len(missing) else f"a row for the skipped frame {surplus[0]}"
+        raise UserError(
+            f"{recording.clip}: its actions have {cause}; if they were exported from a dataset, "
+            "repeat that import's --fps, --stride, --skip-frames and --clip-seconds"
+        )
+
+
+def cut(recording: Recording, args: Settings) -> list[Recording]:
+    """The episodes of a recording, at --fps and of --clip-seconds. Each has T actions; the last one leads out of it."""
+    times, action = recording.times, recording.action
+    kept = frames_at_rate(recording, args.fps) if args.fps else np.arange(0, len(times), args.stride or 1)
+    kept = kept[kept >= (args.skip_frames or 0)]
+    if len(kept) < 2:
+        return []
+    merges = [column.merge for column in recording.columns or ()] or [args.reduce or "last"] * action.shape[1]
+    number = ((times[kept] - times[0]) / (args.clip_seconds or np.inf) + 1e-6).astype(int)
+    if recording.logged is not None:  # an episode ends where its actions do
+        number += np.append(0, np.cumsum(~recording.logged))[kept]
+    if recording.action_frames is not None:
+        check_action_frames(recording, kept, number)
+        merges = []  # each row is a whole transition already
+    if recording.log:
+        action = merge_in_time(action, recording.log, times[kept] - times[0], merges)
+    else:
+        action = merge_actions(action, kept, merges)
+    action = np.pad(action, ((0, 1), (0, 0)))
+    episode = partial(replace, recording, origin=times[0], log=None, logged=None)
+    return [
+        episode(times=times[kept[part]], frames=recording.frames[kept[part]], action=action[part])
+        for part in np.split(np.arange(len(kept)), np.flatnonzero(np.diff(number)) + 1)
+        if len(part) > 1
+    ]
+
+
+def check_dropped_rows(recordings: list[Recording], episodes: list[Recording], settings: list[Settings]) -> None:
+    """Asks for --reduce if a column's last row between two kept frames tells little about the rows before it.
+
+    Joint targets change slowly and pass. Of displacements, the last one would stand for the whole transition.
+    settings: the flags by which each recording was cut into the `episodes`.
+    """
+    labelled = [(one, args) for one, args in zip(recordings, settings) if one.columns]
+    last = [episode.action[:-1] for episode in episodes if episode.columns]
+    if not last or sum(len(one.action) - 1 for one, _ in labelled) < 1.25 * sum(map(len, last)):
+        return
+    recording, args = labelled[0]
+    columns = [*(recording.columns or ())]
+    overrides = parse_overrides(args.action_kinds or (), [column.name for column in columns])
+    places = [
+        place
+        for place, (column, override) in enumerate(zip(columns, overrides))
+        if (column.kind, column.merge, override.merge) == ("continuous", "last", None)
+    ]
+    for place in places:
+        columns[place] = replace(columns[place], merge="mean")
+    means = [part.action[:-1] for one, args in labelled for part in cut(replace(one, columns=columns), args)]
+    for place, *pair in zip(places, *(np.concatenate(rows)[:, places].astype(np.float64).T for rows in (last, means))):
+        (variance, covariance), (_, mean_variance) = np.cov(pair, bias=True)
+        if covariance**2 < MIN_EXPLAINED * variance * mean_variance or variance < 1e-12 * mean_variance:
+            raise UserError(
+                f"{recording.clip}: each transition spans several rows of actions, and in column {columns[place].name} "
+                "the last one misses much of the motion; add --reduce sum for displacements, --reduce mean for "
+                "velocities, or --reduce last for targets"
+            )
+
+
+# --- splits ---
+
+
+def in_held_out_order(episodes: list[Recording]) -> list[Recording]:
+    """The episodes, so that any number of last ones holds the last of each task, in proportion, and not its first."""
+    totals = Counter(episode.task for episode in episodes)
+    seen: Counter[str] = Counter()
+    progress = []
+    for episode in episodes:
+        progress.append(seen[episode.task] / max(totals[episode.task] - 1, 1))
+        seen[episode.task] += 1
+    return [episodes[place] for place in np.argsort(progress, kind="stable")]
+
+
+def assign_splits(episodes: list[Recording], test: float | None, added: bool = False) -> None:
+    """Holds out the last episodes of each task, unless the source has its own split.
+
+    Both splits get labelled ones if possible.
+
+    added: whether they join a dataset, which has a test split already.
+    """
+    total = len(episodes)
+    if test is not None:
+        held_out = round(test * total) if added else min(max(1, round(test * total)), total - 1)
+    elif any(episode.split for episode in episodes):
+        if undecided := [episode for episode in episodes if not episode.split]:
+            assign_splits(undecided, None, added=True)
+        return
+    else:
+        held_out = max(2 if total > 9 else 1, total // 10)  # the agent's and background's shares compare two episodes
+        tasks = sum(count > 1 for count in Counter(episode.task for episode in episodes).values())
+        held_out = min(max(held_out, min(tasks, total // 3)), total - added)
+    labelled = [episode for episode in episodes if episode.is_labelled]
+    others = [episode for episode in episodes if not episode.is_labelled]
+    count = held_out if labelled else 0
+    if labelled and others and held_out:
+        count = min(max(1, round(held_out * len(labelled) / total)), len(labelled) - 1)
+    for group, last in ((labelled, count), (others, held_out - count)):
+        for number, episode in enumerate(in_held_out_order(group)):
+            episode.split = SPLITS[number >= len(group) - last]
+
+
+def report_unlogged(recordings: list[Recording]) -> None:
+    counts = [
+        f"{np.sum(~one.logged):,} of {one.name}"
+        for one in recordings
+        if one.logged is not None and not one.logged.all() and one.action_frames is None
+    ]
+    if counts:
+        print(f"left out: frames that no row of actions covers: {some_of(counts)}")
+        if any(one.log and (one.log.end[:-1] < one.log.start[1:]).any() for one in recordings):
+            print(RESTS)
+
+
+def make_episodes(
+    recordings: list[Recording], args: Settings, fixed: list[Column] | None = None, dataset_step: float | None = None
+) -> list[Recording]:
+    """fixed, dataset_step: the action columns and the time step of the dataset that they are added to."""
+    recordings = with_columns(recordings, args, fixed)
+    factors = thinning(recordings, args, dataset_step)
+    settings = [replace(args, stride=factor * (args.stride or 1)) for factor in factors]
+    parts = [*map(cut, recordings, settings)]
+    too_short = [recording.name for recording, own in zip(recordings, parts) if not own]
+    left_out.report((name, "it gives no episode of two or more frames") for name in too_short)
+    episodes = [episode for own in parts for episode in own]
+    if not args.reduce:
+        check_dropped_rows(recordings, episodes, settings)
+    report_unlogged(recordings)
+    if args.clip_seconds:
+        assign_splits(episodes, args.test, args.add)
+    else:  # a recording that a stalled log has cut stays in one split
+        whole = {episode.name: episode for episode in episodes}
+        assign_splits([*whole.values()], args.test, args.add)
+        for episode in episodes:
+            episode.split = whole[episode.name].split
+    if args.add and episodes:
+        return episodes
+    source = vars(args).get("folder")
+    if missing := sorted({*SPLITS} - {episode.split for episode in episodes}):
+        if len(episodes) == 1 and not episodes[0].skip_if_broken:
+            raise UserError(
+                f"{source}: 1 episodes in its videos and folders of images, but each split needs one; "
+                "--clip-seconds makes more"
+            )
+        raise UserError(f"{source} has {len(episodes)} usable episodes, which leaves none for the {missing[0]} split")
+    return episodes
