@@ -386,7 +386,7 @@ def main(args: Args) -> None:
         }
         of_rows = partial(random_rows, rows, batch_size=args.batch_size, seed=args.seed, device=device)
         train(run, args, f"decoder-{count}", of_budget, partial(decoder_loss, of_budget), of_rows)
-        run.evaluate(count, partial(evaluation.rollout, partial(act, of_budget), test_set, args, device))
+        run.evaluate(count, partial(act, of_budget), test_set)
     pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
     run.close()
 

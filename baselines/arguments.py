@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, ClassVar, Literal
 
 from common.run.flags import RunFlags
@@ -15,7 +15,7 @@ recipe = Recipe()
 
 
 @dataclass
-class BaselineArgs:
+class Args(flags.PolicyFlags, RunFlags):
     env: str = "cheetah-run"
     """task to train on, see common/tasks.py; or the name of a dataset that import_data.py made"""
     seed: int = 1
@@ -46,37 +46,12 @@ class BaselineArgs:
     """episodes of the policy on held-out backgrounds"""
     eval_steps: int | None = None
     """steps per episode; None: the task's"""
-
-
-@dataclass
-class Args(flags.PolicyFlags, RunFlags, BaselineArgs):
-    encoder: Literal["impala", "strided", "patch"] = field(default="impala", kw_only=True)
-    """impala: the paper's; strided: that of linear_lam.py, with its augmentation; patch: the methods' cheap networks,
-    and their policy of --decode-first"""
-    swap_backgrounds: bool = field(default=False, kw_only=True)
+    encoder: Literal["impala", "strided", "patch"] = "impala"
+    """impala: the paper's; strided: that of linear_lam.py, with its augmentation; patch: the recipe's policy"""
+    swap_backgrounds: bool = False
     """give most labelled samples the surroundings of another train frame, outside the agent's mask"""
-    mask_source: str = field(default="gt", kw_only=True)
+    mask_source: str = "gt"
     """masks of --swap-backgrounds, --crop and --input-mask. gt: the simulator's; sam or others: of make_masks.py"""
-    laptop: bool = field(default=False, kw_only=True)
-    """the networks and the policy's schedule of the methods' --laptop"""
-    history: int = field(default=3, kw_only=True)
-    """with --encoder patch: frames that the policy sees"""
-    crop: bool = field(default=False, kw_only=True)
-    """with --encoder patch: the policy sees only the part of the frame in which the agent's masks lie"""
-    policy_batch_size: int | None = field(default=None, kw_only=True)
-    """with --encoder patch: transitions in one update of the policy; None: --batch-size"""
-    cpu_bfloat16: bool = field(default=False, kw_only=True)
-    """train in bfloat16 on a processor that has it natively (AVX-512 BF16)"""
-    clip_steps: int = field(default=16, kw_only=True)
-    """with --encoder patch: consecutive transitions that the policy trains on together, sharing their frames' codes"""
-    policy_shift: int = field(default=0, kw_only=True)
-    """with --encoder patch: largest random shift of the policy's frames in training, in pixels"""
-    policy_mask: bool = field(default=False, kw_only=True)
-    """with --encoder patch: the policy holds a segmenter, and sees only the agent and the scenery of all episodes"""
-    pretrain_encoder: bool = field(default=False, kw_only=True)
-    """with --encoder patch: first train the policy's encoder on single frames, then its MLP on the frozen codes"""
-    censored_loss: bool = field(default=False, kw_only=True)
-    """with --encoder patch: the policy has a squared error that ignores overshooting -1 and 1"""
 
     # Not a flag here, but common/ reads it.
     stages: ClassVar[str] = "all"

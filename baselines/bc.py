@@ -8,31 +8,27 @@ Labels, network and rollouts are those of the method scripts with the same flags
 from __future__ import annotations
 
 import sys
-from dataclasses import dataclass
 from functools import partial
 
 import torch
 
-from baselines import arguments, skeleton
+from baselines import arguments
+from baselines.arguments import Args
+from baselines.skeleton import laptop_stages
 from baselines.supervised import Policy, fit, labelled_batches, open_labelled
-from common import evaluation, pictures
+from common import evaluation
 from common.command import parse_command
 from common.device import get_device
-from common.run import Run, read_metrics
-from laptop_recipe import cloning, flags, presets
+from common.run import Run
+from laptop_recipe import cloning
 
 LAPTOP_TUNED = {"humanoid-walk": {"action_gain": 2.0}}  # behavior cloning needs more than MaskLAM
-
-
-@dataclass
-class Args(flags.ControlFlags, arguments.Args):
-    """The flags of both baselines."""
 
 
 def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
     changes = arguments.task_defaults(env, quick, laptop)
     if laptop:
-        changes |= presets.BY_TASK.get(env, {}) | LAPTOP_TUNED.get(env, {})
+        changes |= LAPTOP_TUNED.get(env, {})
     return Args(**changes)
 
 
@@ -48,13 +44,12 @@ def main(args: Args) -> None:
         labelled = train_set.labelled(count, args.seed)
         if args.encoder == "patch":
             actions = cloning.targets(train_set, labelled)
-            skeleton.laptop_stages().clone_actions(run, args, count, actions, train_set, test_set)
+            laptop_stages().clone_actions(run, args, count, actions, train_set, test_set)
             continue
         torch.manual_seed(args.seed)
         policy = Policy(train_set, args.policy_scale, args.latent_dim, device, args.encoder)
         fit(run, args, f"policy-{count}", policy, partial(labelled_batches, train_set, labelled, args, device))
-        run.evaluate(count, partial(evaluation.rollout, policy, test_set, args, device))
-    pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
+        run.evaluate(count, policy, test_set)
     run.close()
 
 

@@ -12,27 +12,28 @@ import copy
 import math
 import sys
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 
 import numpy as np
 import torch
 
-from baselines import arguments, skeleton
+from baselines import arguments
+from baselines.skeleton import laptop_stages
 from baselines.supervised import Policy, fit, labelled_batches, open_labelled
-from common import evaluation, pictures
+from common import evaluation
 from common.arguments import given_fields
 from common.command import parse_command
 from common.data import Batch, Dataset, normalise, shuffled
 from common.device import get_device
 from common.masks import resize, unpack_masks
-from common.run import Run, read_metrics
+from common.run import Run
 from common.tasks import TASKS, is_meta_world
-from laptop_recipe import cloning, flags, levelling, presets
+from laptop_recipe import cloning, levelling
 
 
 @dataclass
-class Args(flags.ControlFlags, arguments.Args):
+class Args(arguments.Args):
     idm_scale: int = 4
     """channel multiplier of the IDM's encoder"""
     idm_epochs: float = 2
@@ -41,13 +42,13 @@ class Args(flags.ControlFlags, arguments.Args):
     """IDM: updates; None: from --idm-epochs"""
     idm_lr: float = 6e-4
     """IDM: peak learning rate"""
-    idm_weight_decay: float | None = field(default=None, kw_only=True)
+    idm_weight_decay: float | None = None
     """IDM: weight decay; None: --weight-decay"""
     idm_clip: float = math.inf
     """IDM: largest norm of the gradient"""
-    idm_censored_loss: bool = field(default=False, kw_only=True)
+    idm_censored_loss: bool = False
     """IDM: a squared error that ignores overshooting -1 and 1, as in the methods' decoders with --censored-loss"""
-    idm_shift: int = field(default=0, kw_only=True)
+    idm_shift: int = 0
     """IDM: largest random shift of its frames in training, in pixels of --idm-size"""
     probe_size: int = 10_000
     """the IDM's NMSE is measured on ten times as many held-out transitions, like the methods' final NMSE"""
@@ -75,7 +76,6 @@ def defaults(env: str, quick: bool, laptop: bool = False, argv: Sequence[str] = 
         changes |= {"idm_scale": 2, "idm_updates": 6000, "idm_lr": 2e-3, "probe_size": 640, "input_mask": True}
     if laptop and env in TASKS:  # for each label budget, the pixels of MaskLAM's stage 1, and more samples
         changes |= {"idm_updates": 1000 if dmw else 1800, "idm_size": 64} | LAPTOP_TUNED[TASKS[env].suite]
-        changes |= presets.BY_TASK.get(env, {})
         if "weight_decay" in given_fields(argv):  # it also applies to the IDM
             del changes["idm_weight_decay"]
     return Args(**changes)
@@ -158,11 +158,10 @@ def main(args: Args, default: Args | None = None) -> None:
 
         relabelled = relabel(idm, idm_train_set, labelled, device)
         if args.encoder == "patch":
-            skeleton.laptop_stages().clone_actions(run, args, count, relabelled.rows["action"], train_set, test_set)
+            laptop_stages().clone_actions(run, args, count, relabelled.rows["action"], train_set, test_set)
         else:
             fit(run, args, f"policy-{count}", policy, partial(batches, relabelled))
-            run.evaluate(count, partial(evaluation.rollout, policy, test_set, args, device))
-    pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
+            run.evaluate(count, policy, test_set)
     run.close()
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import math
-import shutil
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -16,7 +15,7 @@ from torch import Tensor
 from tqdm import tqdm
 
 from common.advice import duration
-from common.cli import UserError, atomic_path
+from common.cli import UserError, atomic_path, require_room
 from common.data import Batch, Dataset, ahead
 from common.device import autocast
 from common.locks import lock
@@ -144,7 +143,6 @@ def write_once(path: Path, parts: Iterator[np.ndarray], size: int, flag: str = "
     with lock(path.with_name(f".{path.stem}.lock"), wait=True):
         if path.exists():
             return
-        if size > (free := shutil.disk_usage(path.parent).free):
-            raise UserError(f"{path} needs {size / 1e9:.3g} GB, {free / 1e9:.3g} are free; make room, or change {flag}")
+        require_room(path.parent, size, f"make room, or change {flag}")
         with atomic_path(path) as temporary, open(temporary, "wb") as file:
             file.writelines(part.tobytes() for part in parts)

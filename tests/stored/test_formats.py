@@ -134,7 +134,6 @@ def test_an_unfinished_run_resumes_with_the_flag_that_its_refusal_names(stored, 
     assert not np.allclose(z, inputs["z"], atol=1e-2)  # which the weights at the checkpoint give
 
 
-@pytest.mark.xfail(reason="loading does not yet look at the commit")
 @pytest.mark.parametrize("stored", FORMATS[-1:], indirect=True)
 def test_a_run_of_a_dirty_commit_needs_its_script_named(stored, tmp_path):
     run = copy_of(MASKLAM, tmp_path)
@@ -150,6 +149,6 @@ def test_a_run_of_a_dirty_commit_needs_its_script_named(stored, tmp_path):
 
 @pytest.mark.parametrize("stored", FORMATS[-1:], indirect=True)
 def test_the_marker_fires_if_a_saved_script_is_named(stored):
-    with pytest.raises(ImportError):  # the script is that of an earlier release
+    with pytest.raises(UserError):  # the script is that of an earlier release
         TrainedRun(MASKLAM, "cpu", script=MASKLAM / "masklam.py")
     MARKER.unlink()
