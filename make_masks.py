@@ -38,7 +38,7 @@ import tyro
 
 from common import pictures
 from common.advice import mask_kind
-from common.arguments import parse_flags, validate_args
+from common.arguments import has_switch, parse_flags, validate_args
 from common.cli import UserError, keep_settings, read_json, write_json
 from common.data import Dataset
 from common.run import get_device
@@ -147,7 +147,7 @@ class Args:
 def parse_args(argv: list[str]) -> Args:
     """As tyro, but the default resolution depends on the job, and boxes and clicks add up for the last --frame."""
     (first, *further), rest = split_flags(argv)
-    default = Args(resolution=512) if {"--distill", "--show-boxes", "--show_boxes"} & set(rest) else Args()
+    default = Args(resolution=512) if has_switch(rest, "distill") or has_switch(rest, "show_boxes") else Args()
     args = parse_flags(default, rest, __doc__)
     return replace(args, **vars(first), further_frames=tuple(further))
 

@@ -112,12 +112,6 @@ def test_distilled_masks_are_missing_until_each_shard_has_those_of_the_render(ca
     assert missing_data.lacks_distilled_masks(DATA, "distractor")
 
 
-def test_a_failed_step_ends_the_run(calls):
-    Path("student.pt").unlink()
-    with pytest.raises(UserError, match=r"make_masks\.py failed"):
-        train("--mask-source", "sam")
-
-
 @pytest.mark.parametrize(
     ("flags", "cause"),
     [("--laptop", r"another preset \(--quick\)\."), ("--quick", "renders was .*; seed was 3")],

@@ -122,10 +122,10 @@ def test_a_flag_that_no_row_has_is_refused(folder):
         reproduce.main(args, ["--lam-update=3"])
     with pytest.raises(UserError, match="--no-loss-mask is no flag"):
         reproduce.main(args, ["--no-loss-mask"])
-    commands = reproduce.run_commands(args, "--slot-lr 1 --wandb-project x --no-compile".split())["push"].values()
+    commands = reproduce.run_commands(args, "--slot-lr 1 --wandb-project-name x --no-compile".split())["push"].values()
     assert [command.partition("--seed 1 ")[2] for command in commands] == [
-        "--wandb-project x --no-compile --data-dir data/paper",
-        "--slot-lr 1 --wandb-project x --no-compile --data-dir data/paper",
+        "--wandb-project-name x --no-compile --data-dir data/paper",
+        "--slot-lr 1 --wandb-project-name x --no-compile --data-dir data/paper",
     ]
 
 

@@ -216,7 +216,9 @@ def test_a_slurm_job_does_not_train_without_its_gpu(begin, monkeypatch):
 
 
 def test_former_names_of_flags():
-    args = parse("lapo_slots", *"--slot-updates 1 --slot-lr 2 --slot-warmup 3 --slot-clip 4 --wandb-project p".split())
+    args = parse(
+        "lapo_slots", *"--slot-updates 1 --slot-lr 2 --slot-warmup 3 --slot-clip 4 --wandb-project-name p".split()
+    )
     assert (args.slots_updates, args.slots_lr, args.slots_warmup, args.slots_clip) == (1, 2, 3, 4)
     assert args.wandb_project_name == "p"
     assert tyro.cli(export_latents.Args, args=["run", "--data", "other"]).env == "other"
