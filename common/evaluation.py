@@ -247,7 +247,7 @@ def check(train_set: Dataset, test_set: Dataset, args: Any, needs_labels: bool =
         raise UserError(f"--capture-video: {test_set.folder.parent} holds recordings, and has no simulator to roll out")
     if args.stages == "all" and "action" in train_set.rows:
         if needs_labels:
-            if min(args.num_labels, default=0) < 1:
+            if not args.num_labels:
                 raise UserError("--num-labels takes one or more positive numbers")
             train_set.labelled(max(args.num_labels), args.seed)
         if test_set.render != "video":
@@ -255,12 +255,9 @@ def check(train_set: Dataset, test_set: Dataset, args: Any, needs_labels: bool =
 
 
 def check_rollouts(test_set: Dataset, args: Any) -> None:
-    """UserError if the arguments allow no rollout, or if clips or OpenGL are missing. Prints the renderer."""
+    """UserError if clips or OpenGL are missing. Prints the renderer."""
     from common.sim.envs import try_env  # only here: it imports the simulators
 
-    for name in ("eval_episodes", "eval_envs", "eval_steps"):
-        if (value := getattr(args, name)) is not None and value < (0 if name == "eval_steps" else 1):  # 0: the task's
-            raise UserError(f"--{name.replace('_', '-')} {value}: must be at least 1")
     print(f"Rollouts render with {in_worker(try_env, env_maker(test_set, args))}", flush=True)
 
 
@@ -298,13 +295,19 @@ def history_of(act: object, args: Any = None) -> int:
 
 
 def rollout(
-    act: Callable[[Tensor], Tensor], test_set: Dataset, args: Any, device: torch.device, video: Path | None = None
+    act: Callable[[Tensor], Tensor],
+    test_set: Dataset,
+    args: Any,
+    device: torch.device,
+    video: Path | None = None,
+    reset: Callable[[], Any] | None = None,
 ) -> dict[str, Any]:
     """Plays --eval-episodes episodes on held-out backgrounds, --eval-envs side by side, a process each.
 
     act: uint8 frames (N, history, H, W, 3), the newest last, to actions (N, A). Returns the returns, their mean, on
     Meta-World the success rate, and `normalised`. No simulator goes on from recorded videos: there it is `open_loop`.
     video: the file in which to save the first episodes.
+    reset: for a policy with a state; it is called whenever new episodes begin.
     """
     history = history_of(act, args)
     if test_set.render == "video":
@@ -322,6 +325,8 @@ def rollout(
         for first in tqdm(range(0, count, num_envs), "rollouts", unit="batch", disable=None):
             seeds = [episode_seed(first + i, getattr(args, "eval_seed", 0)) for i in range(num_envs)]
             observation, _ = envs.reset(seed=seeds)
+            if reset:
+                reset()
             frames = np.repeat(observation[name][:, None], history, axis=1)
             total, success, running = np.zeros(num_envs), np.zeros(num_envs, bool), np.ones(num_envs, bool)
             while running.any():  # those that have ended go on, but do not count

@@ -109,7 +109,7 @@ TOOL_RANGES = by_name(
     ("label_episodes label_frames student_updates code_updates", COUNT),
     ("num_labels num_episodes", COUNT_OR_ZERO),
     # Evaluation and experiments
-    ("episodes steps", COUNT),
+    ("episodes steps probe_size", COUNT),
     ("branches", COUNT_OR_ZERO),
     ("seeds trackers", Range(1, 1000)),
     ("jobs", Range(0, 100_000)),

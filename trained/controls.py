@@ -21,7 +21,7 @@ from torch import Tensor
 
 from common.arguments import parse_flags
 from common.cli import UserError, write_json
-from common.data import Batch, Dataset, normalise, stored_name
+from common.data import Batch, Dataset, normalise
 from common.device import get_device
 from common.evaluation import PAPER_LATENT_DIM, outputs
 from common.masks import resize, unpack_masks
@@ -139,17 +139,16 @@ def main(args: Args, branch_count: int = 2000) -> None:
         return
     device = get_device(args.device)
     splits = [Dataset(args.data_dir, args.env, split, mask_source=args.mask_source) for split in ("train", "test")]
-    dataset, meta, render = args.data_dir / args.env, splits[0].meta, splits[0].render
-    recipe = meta.get(f"{args.mask_source} masks", {})
-    if render == "video" or not (args.mask_source == "gt" or recipe.get("distilled") or "resolution" in recipe):
-        raise UserError(f"{dataset}: the branches need a simulator, and its masks or SAM's")
+    dataset, render = args.data_dir / args.env, splits[0].render
+    if render == "video":
+        raise UserError(f"{dataset} holds recordings, and the branches need a simulator")
     if min(10 * args.probe_size, len(splits[0].transitions)) < PAPER_LATENT_DIM:
         raise UserError(f"{dataset}: the control needs {PAPER_LATENT_DIM} transitions; raise --probe-size or add data")
 
-    folder = branches.render_branches(args.data_dir, meta, render, args.clips_dir, branch_count)
-    segmenter = dataset / f"{stored_name(dataset, args.mask_source, render)}.{render}.pt"
-    masks = branches.segment_branches(folder, render, recipe, segmenter, device) if recipe else "gt"
-    branched = list(branches.open_branches(folder, render, masks).values())
+    recipes = probes.mask_recipes(splits[0].meta, dataset, render, args.mask_source)
+    branched = probes.make_branches(
+        args.data_dir, splits[1], args.mask_source, recipes, branch_count, args.clips_dir, device
+    )
     encode: probes.Encode
     if args.features == "mask-motion":
         encode, offset = mask_motion, branches.SPAN

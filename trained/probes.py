@@ -18,10 +18,11 @@ from common.cli import UserError, read_json
 from common.data import NO_LABELS, Batch, Dataset, open_split, stored_name
 from common.tasks import is_meta_world
 from lamtools.robot.ridge import ridge_errors
-from trained.branches import NOW, SPAN
-from trained.control import dataset_meta
+from trained.branches import NOW, SPAN, open_branches, render_branches, segment_branches
+from trained.loading import dataset_meta
 
 Encode = Callable[[Batch], Tensor]
+Recipes = dict[str, tuple[dict[str, Any], Path]]
 
 
 def open_dataset(run: Path, run_args: Any, fields: list[str]) -> list[Dataset]:
@@ -34,24 +35,43 @@ def open_dataset(run: Path, run_args: Any, fields: list[str]) -> list[Dataset]:
     return splits
 
 
-def mask_recipes(run: Path, dataset: Path, render: str, source: str) -> dict[str, tuple[dict[str, Any], Path]]:
-    """The settings and segmenter's file of each mask in `source` that is not the simulator's."""
-    meta = dataset_meta(run)
+def mask_recipes(meta: dict[str, Any], dataset: Path, render: str, source: str, run: Path | None = None) -> Recipes:
+    """The settings and segmenter's file of each mask in `source` that is not the simulator's.
+
+    meta: the dataset's settings when the model was trained. run: its folder, which may hold a copy of the segmenter.
+    """
     simulated = ["gt", "object"] if is_meta_world(meta["env"]) else ["gt"]
-    remedy = "--branch-masks gt takes the simulator's"
+    remedy = "--branch-masks gt takes the simulator's" if run else "the counterfactual probe needs other masks"
     recipes = {}
     for name in (name for name in source.split("+") if name not in simulated):
         recipe = meta.get(f"{name} masks", {})
         if not (recipe.get("distilled") or "resolution" in recipe):
-            raise UserError(f"{run} has no {name} masks that can be made for new frames; {remedy}")
-        segmenter = run / f"{name}.{render}.pt"
-        if mask_kind(recipe) == "distilled" and not segmenter.exists():
-            stored = stored_name(dataset, name, render)
-            segmenter = dataset / f"{stored}.{render}.pt"
+            raise UserError(f"{run or dataset} has no {name} masks that can be made for new frames; {remedy}")
+        stored = stored_name(dataset, name, render)
+        segmenter = dataset / f"{stored}.{render}.pt"
+        if run and (copy := run / f"{name}.{render}.pt").exists():
+            segmenter = copy
+        elif mask_kind(recipe) == "distilled":
             if not segmenter.exists() or read_json(dataset / f"{stored}.json") != recipe:
-                raise UserError(f"{segmenter}, which made the masks of {run}, is missing or was replaced; {remedy}")
+                raise UserError(f"{segmenter}, which made the {name} masks, is missing or was replaced; {remedy}")
         recipes[name] = recipe, segmenter
     return recipes
+
+
+def make_branches(
+    parent: Path,
+    test_set: Dataset,
+    source: str,
+    recipes: Recipes,
+    count: int,
+    clips_dir: Path | None,
+    device: torch.device,
+) -> list[Dataset]:
+    """Both splits of a dataset's branches, with masks as `source` names them. What `parent` lacks is made first."""
+    render = test_set.render
+    folder = render_branches(parent, test_set.meta, render, clips_dir, count)
+    made = {name: segment_branches(folder, render, *recipe, device) for name, recipe in recipes.items()}
+    return [*open_branches(folder, render, "+".join(made.get(name, name) for name in source.split("+"))).values()]
 
 
 def latents(

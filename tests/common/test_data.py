@@ -1,15 +1,17 @@
 """Batches hold the frames that they should; a command that cannot work says why."""
 
 import itertools
+import pickle
 import shutil
 
 import numpy as np
 import pytest
 import torch
+from torch.utils.data import DataLoader, default_collate
 
 from common.action_columns import Column, to_meta
 from common.cli import UserError, atomic_path, keep_settings, write_arrays
-from common.data import Dataset, normalise, ordered, shuffled
+from common.data import ITEM_FIELDS, Dataset, normalise, ordered, shuffled
 
 CPU = torch.device("cpu")
 
@@ -61,6 +63,51 @@ def test_no_other_frame_stands_in_for_one_that_does_not_exist(data_dir):
             dataset.batch(outside, None, ["frames"])
 
 
+@pytest.mark.parametrize("workers", [0, pytest.param(1, marks=pytest.mark.slow)])
+def test_a_shuffling_data_loader_gives_every_transition_with_its_own_arrays(data_dir, workers):
+    dataset = Dataset(data_dir, "planted", "train", fields=ITEM_FIELDS, max_offset=4)
+    loader = DataLoader(dataset, 32, True, num_workers=workers, multiprocessing_context="spawn" if workers else None)
+    batches = list(loader)
+    items = {name: torch.cat([batch[name] for batch in batches]).numpy() for name in ITEM_FIELDS}
+    t = 26 * items["episode"] + items["frame"]
+    assert sorted(t) == dataset.transitions.tolist() != t.tolist()
+    assert set(items["k"]) == {1, 2, 3, 4} and (items["frame"] + items["k"] <= 25).all()
+    shown = np.stack([t, t + 1, t + items["k"]], axis=1)
+    np.testing.assert_array_equal(items["frames"][:, [2, 3, 6]], dataset.load("video/observation")[shown])
+    masks = np.unpackbits(dataset.load("video/mask")).reshape(-1, 32, 32).astype(bool)
+    np.testing.assert_array_equal(items["masks"][:, [2, 3, 6]], masks[shown], strict=True)
+    np.testing.assert_array_equal(items["action"], dataset.load("action")[t])
+
+
+def test_collating_copies_only_what_a_user_has_changed(data_dir):
+    items = Dataset(data_dir, "planted", "train", fields=["action", "frame"]).__getitems__([7, 3, 5])
+    items[1]["action"] = torch.zeros(2)
+    batch = default_collate(items)
+    assert batch["frames"].data_ptr() == items[0]["frames"].data_ptr()
+    assert batch["action"].any(1).tolist() == [True, False, True]
+    assert default_collate(items[::-1])["frame"].tolist() == [5, 3, 7]
+    assert default_collate(items[:2])["frame"].tolist() == [7, 3]
+
+
+def test_a_pickled_dataset_holds_no_frames(data_dir, monkeypatch):
+    monkeypatch.chdir(data_dir)
+    dataset = Dataset(".", "planted", "train")
+    pickled = pickle.dumps(dataset)
+    assert len(pickled) < dataset.load("video/observation").nbytes / 50
+    monkeypatch.chdir("planted")
+    assert torch.equal(pickle.loads(pickled)[-1]["frames"], dataset[len(dataset) - 1]["frames"])
+
+
+def test_items_have_what_was_asked_for(data_dir):
+    assert Dataset(data_dir, "planted", "train")[0].keys() == {"frames"}
+    with pytest.raises(UserError, match="an item has no 'actions'"):
+        Dataset(data_dir, "planted", "train", fields=["actions"])
+    with pytest.raises(UserError, match="has no object masks"):
+        Dataset(data_dir, "planted", "train", fields=["masks"], mask_source="object")
+    with pytest.raises(UserError, match="has no val split, only train and test"):
+        Dataset(data_dir, "planted", "val")
+
+
 def test_batches_follow_from_seed_and_number(data_dir):
     dataset = Dataset(data_dir, "planted", "train")
 
@@ -73,9 +120,10 @@ def test_batches_follow_from_seed_and_number(data_dir):
 
 
 def test_labels_are_whole_episodes(data_dir):
-    dataset = Dataset(data_dir, "planted", "train")
+    dataset = Dataset(data_dir, "planted", "train", fields=["episode", "frame"])
     few, many = dataset.labelled(60, seed=1), dataset.labelled(110, seed=1)
     assert np.isin(few, many).all(), "a larger budget has the smaller one's labels"
+    assert [26 * item["episode"] + item["frame"] for item in dataset.labelled_subset(60, seed=1)] == few.tolist()
     counts = np.unique(dataset.episode_of(few), return_counts=True)[1]
     assert sorted(counts) == [10, 25, 25]
     with pytest.raises(UserError, match="only 300 transitions"):

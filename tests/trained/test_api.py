@@ -71,7 +71,7 @@ def first_episode(run: TrainedRun) -> tuple[np.ndarray, np.ndarray]:
 
 
 def test_the_page():
-    example, reading, own_masks = re.findall(r"```python\n(.*?)```", (ROOT / "docs/api.md").read_text(), re.DOTALL)
+    example, reading, own_masks = re.findall(r"```python\n(.*?)```", (ROOT / "docs/api.md").read_text(), re.DOTALL)[:3]
     names = {}
     exec(reading + example, names)
     _, expected = first_episode(names["run"])

@@ -7,13 +7,14 @@ from pathlib import Path
 import av
 import numpy as np
 import pytest
+import small_datasets
 import tiny_runs
 import tyro
-from old_versions import run_main, save
+from checkout import ROOT
+from PIL import Image
 
 import evaluate
-import make_dataset
-from benchmarks import collect
+import export_latents
 from common.cli import UserError, read_json, write_json
 from common.sim.envs import make_env
 
@@ -32,8 +33,8 @@ def simulated(tmp_path_factory) -> Path:
     """Holds a dataset and a finished run."""
     folder = tmp_path_factory.mktemp("evaluate")
     with contextlib.chdir(folder):
-        sizes = "--image-size 16 --episode-length 10 --train-transitions 20 --test-transitions 10 --workers 1"
-        run_main(make_dataset, f"--env walker-run --quick {sizes} --backgrounds synthetic --renders distractor")
+        sizes = "--image-size 16 --episode-length 10 --train-transitions 20 --test-transitions 10"
+        small_datasets.render(f"--env walker-run {sizes}")
         tiny_runs.run("baselines.bc", folder, *TINY, "--num-labels", "20")
     return folder
 
@@ -56,7 +57,8 @@ def test_more_episodes_begin_with_the_runs_and_another_seed_plays_others():
 
 def test_other_backgrounds_show_in_the_video():
     for clip, frame in np.ndindex(2, 2):
-        save(f"green/{clip}/{frame}.png", np.full((16, 16, 3), (0, 255, 0), np.uint8))
+        Path(f"green/{clip}").mkdir(parents=True, exist_ok=True)
+        Image.new("RGB", (16, 16), (0, 255, 0)).save(f"green/{clip}/{frame}.png")
     for backgrounds, is_green in {"green": True, "none": False}.items():
         main(RUN, f"--backgrounds {backgrounds} --steps 3 --capture-video")
         (path,) = RUN.glob(f"evaluations/*backgrounds={backgrounds}*.mp4")
@@ -78,15 +80,14 @@ def test_the_authors_rollouts_have_the_train_clips_and_no_other_distractor(monke
     monkeypatch.setattr(evaluate.evaluation, "rollout", rollout)
     assert main(RUN, "--as-authors")["seen"] == ["synthetic-train-00", 0, 0]
     assert main(RUN)["seen"] == ["synthetic-test-00", 0.1, 0.1]
-    recorded = collect.describe(RUN)["rollouts"]
-    assert [(each.get("rollout_clips"), each["seen"][1]) for each in recorded] == [(None, 0.1), ("train", 0)]
+    records = map(read_json, RUN.glob("evaluations/*.json"))
+    assert {(each.get("rollout_clips"), each["seen"][1]) for each in records} == {(None, 0.1), ("train", 0)}
 
 
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
-        ("--episodes 0", "--episodes 0: must be at least 1"),
-        ("--seed -1", "--seed -1: must be at least 0"),
+        ("--name mine", "--name: it is for latent actions"),
         ("--num-labels 7", r"no policy for 7 labels, only for \[20\]"),
         ("--backgrounds nowhere", "--backgrounds nowhere is neither"),
         ("--backgrounds none --num-videos 2", "the clean render has no clips"),
@@ -103,11 +104,6 @@ def test_mistakes_show_before_the_rollouts(flags, message):
     assert not (RUN / "evaluations").exists()
 
 
-def test_no_episodes_are_refused_before_training():
-    with pytest.raises(UserError, match="--eval-episodes 0: must be at least 1"):
-        tiny_runs.run("baselines.bc", Path(), *TINY, "--variant", "y", "--num-labels", "20", "--eval-episodes", "0")
-
-
 @pytest.mark.parametrize("script", [*tiny_runs.SCRIPTS, *tiny_runs.BASELINES])
 def test_recordings_get_their_open_loop_error_again(script, data_dir, folder):
     shutil.copy(folder / "raft.pth", ".")
@@ -121,6 +117,30 @@ def test_recordings_get_their_open_loop_error_again(script, data_dir, folder):
     assert main(run, "--num-labels 30") == pytest.approx(result["policy-30"])
     with pytest.raises(UserError, match=r"--seed: .* has no simulator"):
         main(run, "--seed 0")
+
+
+def test_a_copys_run_takes_the_named_script_and_never_its_saved_one(data_dir, monkeypatch):
+    Path("elsewhere").mkdir()
+    shutil.copy(ROOT / "lapo.py", "elsewhere/mine.py")
+    with monkeypatch.context() as patch:
+        patch.syspath_prepend(Path("elsewhere").resolve())
+        updates = ["--lam-updates=2", "--decoder-updates=2"]
+        tiny_runs.run("mine", Path(), *TINY, *updates, "--env=planted", f"--data-dir={data_dir}")
+    run = Path("runs/mine/planted/x/seed1")
+    result = read_json(run / "result.json")
+    (run / "mine.py").write_text("raise AssertionError('the saved script was executed')")
+    tools = {
+        "policy": lambda script: evaluate.main(evaluate.Args(run, script=script)),
+        "probes": lambda script: evaluate.main(evaluate.Args(run, probes=True, script=script)),
+        "export": lambda script: export_latents.main(export_latents.Args(run, script=script)),
+    }
+    for tool in tools.values():
+        with pytest.raises(UserError, match="--script FILE"):
+            tool(None)
+    metrics = {name: tool(Path("elsewhere/mine.py")) for name, tool in tools.items()}
+    assert metrics["policy"] == pytest.approx(result["policy-100"])
+    assert metrics["probes"]["nmse"] == pytest.approx(result["trained"]["nmse"], rel=0.02)
+    assert np.load(run / "latents/planted/test.npz")["z"].shape == (100, 16)
 
 
 def test_meta_world_plays_more_than_500_steps():

@@ -9,14 +9,13 @@ from unittest import mock
 
 import numpy as np
 import pytest
+import small_datasets
 import tiny_runs
 import torch
 import tyro
 from checkout import ROOT
-from old_versions import run_main
 
 import evaluate
-import make_dataset
 from common.cli import UserError, read_json, write_json
 from common.masks import iou
 from common.sim.envs import make_env
@@ -92,8 +91,8 @@ def simulated(tmp_path_factory, folder):
     shutil.copy(folder / "raft.pth", workspace)
     shutil.copy(ROOT / "masklam.py", workspace / "mine.py")
     with contextlib.chdir(workspace):
-        sizes = "--image-size 32 --episode-length 25 --train-transitions 100 --test-transitions 25 --workers 1"
-        run_main(make_dataset, f"--env walker-run --quick {sizes} --backgrounds synthetic --renders distractor")
+        sizes = "--image-size 32 --episode-length 25 --train-transitions 100 --test-transitions 25"
+        small_datasets.render(f"--env walker-run {sizes}")
     return workspace
 
 
@@ -146,10 +145,9 @@ def test_sam_tracks_the_branches_of_a_run_with_tracked_masks(simulated, tmp_path
     torch.save({"model": predictor.state_dict()}, tmp_path / "random.pt")
     meta = read_json(simulated / "data/walker-run/meta.json")
     meta["sam masks"] = {"checkpoint": str(tmp_path / "random.pt"), "resolution": 64}
-    write_json(tmp_path / "args.json", {f"data.{name}": value for name, value in meta.items()})
     monkeypatch.setattr(branches, "SHARDS", {"train": 1, "test": 1})
     folder = branches.render_branches(tmp_path, meta, "distractor", None, 2)
-    (recipe,) = probes.mask_recipes(tmp_path, tmp_path, "distractor", "sam+gt").values()
+    (recipe,) = probes.mask_recipes(meta, tmp_path, "distractor", "sam+gt").values()
     name = branches.segment_branches(folder, "distractor", *recipe, CPU)
     masks = branches.open_branches(folder, "distractor", name)["test"].read("masks", np.arange(7)[None])
     assert name.startswith("tracked") and masks.shape == (1, 7, 128)
@@ -160,7 +158,6 @@ def test_sam_tracks_the_branches_of_a_run_with_tracked_masks(simulated, tmp_path
     [
         ("--probes --seed 0", "--seed: it is for rollouts"),
         ("--branches 5", "--branches: it needs --probes"),
-        ("--probes --branches -1", "must be at least 0"),
         ("--probes --branch-masks gt+object", "no object masks that can be made"),
     ],
 )
@@ -186,7 +183,7 @@ def test_a_control_reads_the_action_from_features_that_show_it(planted):
 def test_the_silhouettes_get_both_probes(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     sizes = "--image-size 32 --episode-length 70 --train-transitions 280 --test-transitions 70"
-    run_main(make_dataset, f"--quick --backgrounds synthetic {sizes} --workers 1")
+    small_datasets.render(sizes)
     with pytest.raises(UserError, match="needs 128 transitions"):
         controls.main(controls.Args(probe_size=5, device="cpu"))
     controls.main(controls.Args(device="cpu"), branch_count=20)

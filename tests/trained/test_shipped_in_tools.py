@@ -4,11 +4,10 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from old_versions import run_main
+import small_datasets
 
 import evaluate
 import export_latents
-import make_dataset
 import make_figures
 from common.cli import UserError, read_json
 from trained.loading import SHIPPED
@@ -23,8 +22,8 @@ def untouched_installation(tmp_path, monkeypatch):
 
 
 def make_small_dataset():
-    sizes = "--episode-length 5 --train-transitions 5 --test-transitions 5 --workers 1"
-    run_main(make_dataset, f"--env cheetah-run --quick {sizes} --backgrounds synthetic --renders distractor")
+    sizes = "--episode-length 5 --train-transitions 5 --test-transitions 5"
+    small_datasets.render(f"--env cheetah-run {sizes}")
 
 
 @pytest.mark.slow

@@ -1,0 +1,85 @@
+"""The environment behind the Gymnasium ids, whose observation is a single frame."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Any, Literal, get_args
+
+import gymnasium
+import numpy as np
+
+from common.cli import UserError
+from common.sim.distractors import DistractorConfig
+from common.sim.envs import make_env
+
+Quality = Literal["full", "smooth", "fast", "draft"]
+
+
+class PixelEnv(gymnasium.Env[np.ndarray, np.ndarray]):
+    """A task whose observation is uint8 RGB (H, W, 3). `info` has the `state`, and with `masks` the agent's `mask`.
+
+    distractors: False gives the clean render.
+    split: whose background clips are shown.
+    options: the fields of `DistractorConfig`, such as backgrounds, num_videos, camera_scale and color_scale.
+    """
+
+    metadata = {"render_modes": ["rgb_array"], "render_fps": 30}  # noqa: RUF012, Gymnasium declares it
+
+    def __init__(
+        self,
+        task: str,
+        *,
+        distractors: bool = True,
+        split: Literal["train", "test"] = "train",
+        masks: bool = False,
+        quality: Quality = "full",
+        image_size: int | None = None,
+        render_mode: str | None = None,
+        **options: Any,
+    ) -> None:
+        if split not in ("train", "test"):
+            raise UserError(f"split={split!r}: take 'train' or 'test'")
+        if quality not in get_args(Quality):
+            raise UserError(f"quality={quality!r}: take one of {', '.join(get_args(Quality))}")
+        if "davis_dir" in options:
+            options["davis_dir"] = Path(options["davis_dir"])
+        self.render_mode = render_mode
+        self.render_name: Literal["clean", "distractor"] = "distractor" if distractors else "clean"
+        self.simulator = make_env(
+            task,
+            split=split,
+            renders=(self.render_name,),
+            masks=masks,
+            quality=quality,
+            distractors=DistractorConfig(**options),
+            image_size=image_size,
+            max_steps=sys.maxsize,  # Gymnasium's TimeLimit ends the episode
+        )
+        self.observation_space = gymnasium.spaces.Box(0, 255, (self.simulator.size, self.simulator.size, 3), np.uint8)
+        self.action_space = self.simulator.action_space
+
+    def reset(
+        self, *, seed: int | None = None, options: dict[str, Any] | None = None
+    ) -> tuple[np.ndarray, dict[str, Any]]:
+        super().reset(seed=seed)
+        return self.split_observation(*self.simulator.reset(seed=seed))
+
+    def step(self, action: np.ndarray) -> tuple[np.ndarray, float, bool, bool, dict[str, Any]]:
+        observation, reward, terminated, truncated, info = self.simulator.step(action)
+        frame, info = self.split_observation(observation, info)
+        return frame, reward, terminated, truncated, info
+
+    def split_observation(
+        self, observation: dict[str, np.ndarray], info: dict[str, Any]
+    ) -> tuple[np.ndarray, dict[str, Any]]:
+        """The frame of the simulator's observation, and `info` with all its other arrays."""
+        arrays = {name.removeprefix(f"{self.render_name}/"): array for name, array in observation.items()}
+        self.frame = arrays.pop("observation")
+        return self.frame.copy(), info | arrays
+
+    def render(self) -> Any:
+        return self.frame.copy() if self.render_mode == "rgb_array" else None
+
+    def close(self) -> None:
+        self.simulator.close()

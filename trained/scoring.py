@@ -1,0 +1,209 @@
+"""Scores a model that none of our scripts trained, and records the result as a run's folder. See docs/api.md."""
+
+from __future__ import annotations
+
+import zipfile
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from common import evaluation
+from common.arguments import expand_home, validate_args
+from common.cli import UserError, keep_settings, read_json, write_json
+from common.data import NO_LABELS, Batch, Dataset
+from common.device import choose_device
+from common.installation import SCRIPTS, import_file
+from common.limits import check_name
+from common.masks import unpack_masks
+from common.run import format_metrics, origin, without_nan
+from common.run.settings import difference
+from trained import probes
+
+FLAGS = ("quick", "laptop", "variant", "probe_size", "eval_episodes", "eval_steps", "eval_envs", "clips_dir")
+RECORDED = ("env", "seed", "distractors", "mask_source", "quick", "laptop", "probe_size", "eval_episodes", "eval_steps")
+WITH_LATER_STACK = [0, 1, 2, 3, 1, 2, 3]  # a window of four frames as one of seven, for k = 1
+
+
+class Scorer:
+    """Measures a model as our methods are measured on a dataset, and records it in runs/NAME/ENV/VARIANT/seedSEED.
+
+    name: of the row in tables; None records nothing.
+    dataset: the one that the model trains on. It gives the task, the render, the masks and the form of a batch.
+    seed: the model's training seed. The transitions and episodes that score it are the same for all seeds.
+    device: where the model's inputs are put.
+    flags: values for `FLAGS`. By default they are those of masklam.py, with the preset that made the dataset.
+    """
+
+    def __init__(
+        self,
+        name: str | None,
+        dataset: Dataset,
+        *,
+        seed: int = 1,
+        device: str | torch.device = "cpu",
+        runs_dir: str | Path = "runs",
+        **flags: Any,
+    ) -> None:
+        if unknown := flags.keys() - {*FLAGS}:
+            raise UserError(f"Scorer has no setting {min(unknown)}, only {', '.join(FLAGS)}")
+        self.dataset, self.device = dataset, choose_device(str(device))
+        self.fields = ["frames", "masks"] if "masks" in dataset.fields else ["frames"]
+        data_dir = dataset.folder.parents[1]
+        self.train_set, self.test_set = (
+            Dataset(data_dir, dataset.env, split, render=dataset.render, mask_source=dataset.mask_source)
+            for split in ("train", "test")
+        )
+        self.train_set.offset = self.test_set.offset = dataset.offset
+
+        presets = [bool(flags.get(preset, dataset.meta.get(preset))) for preset in ("quick", "laptop")]
+        default = import_file(SCRIPTS["masklam"]).defaults(dataset.env, *presets)
+        flags |= {"distractors": dataset.render != "clean", "mask_source": dataset.mask_source}
+        self.args = replace(default, seed=seed, data_dir=data_dir, **flags)
+        validate_args(self.args)
+        self.label = difference(self.args, default)
+        if dataset.meta.get("starter"):  # as in the names of our runs
+            self.label = "starter" if self.label == "default" else f"starter_{self.label}"
+
+        self.name, self.folder = name, None
+        if name is not None:
+            variant = self.args.variant or self.label
+            check_name("name", name)
+            check_name("variant", variant)
+            if "/" in name:
+                raise UserError(f"name {name!r}: it names a single folder, so it cannot have a slash")
+            self.folder = Path(expand_home(runs_dir), name, dataset.env, variant, f"seed{seed}")
+            self.claim(self.folder)
+
+    def claim(self, folder: Path) -> None:
+        """Records the settings. UserError if the folder is a script's, or has scores of other data or settings."""
+        result = folder / "result.json"
+        if self.name in SCRIPTS or (result.exists() and not read_json(result).get("external")):
+            raise UserError(f"{folder} belongs to the script {self.name}.py; choose another name")
+        if (folder / "args.json").exists() and [*folder.iterdir()] == [folder / "args.json"]:  # nothing was scored
+            (folder / "args.json").unlink()
+        settings = {name: getattr(self.args, name) for name in RECORDED}
+        settings |= {f"data.{name}": value for name, value in self.train_set.meta.items()}
+        keep_settings(folder / "args.json", settings, f"Choose another name or variant, or delete {folder}.")
+
+    def record(self, key: str, stage: str, metrics: dict[str, Any]) -> dict[str, Any]:
+        """Prints metrics, and puts them under a key of result.json, in place of any earlier ones."""
+        metrics = without_nan(metrics)
+        print(f"{key}: {format_metrics(metrics)}", flush=True)
+        if self.folder:
+            path = self.folder / "result.json"
+            args = {name: getattr(self.args, name) for name in (*RECORDED, "variant", "data_dir")}
+            result = read_json(path) if path.exists() else {"stages": {}}
+            result |= {"script": self.name, "external": True, "difference": self.label, "args": args, key: metrics}
+            result["stages"][stage] = origin(Path(__file__), self.device)
+            write_json(path, result)
+        return metrics
+
+    def own_random_state(self) -> AbstractContextManager[None]:
+        """Scoring seeds torch. The caller may train on afterwards, and must not draw the same numbers again."""
+        return torch.random.fork_rng([self.device] if self.device.type == "cuda" else [])
+
+    def make_branches(self, count: int) -> list[Dataset]:
+        masks = self.dataset.mask_source if "masks" in self.fields else "gt"
+        recipes = probes.mask_recipes(self.test_set.meta, self.test_set.folder.parent, self.test_set.render, masks)
+        data_dir, clips_dir = self.args.data_dir, self.args.clips_dir
+        return probes.make_branches(data_dir, self.test_set, masks, recipes, count, clips_dir, self.device)
+
+    def score_latents(self, encode: Callable[[Batch], Any], branches: int = 2000) -> dict[str, Any]:
+        """The linear probe and its controls. encode: a batch without its actions to the latent actions (B, d_z).
+
+        branches: the samples of the counterfactual probe; 0 skips it, and recordings have none.
+        """
+
+        def encode_stored(stored: Batch) -> Tensor:
+            batch = {name: stored[name] for name in self.fields}
+            if "masks" in batch:
+                batch["masks"] = unpack_masks(batch["masks"], self.dataset.image_size)[:, :, 0] > 0
+            if self.dataset.max_offset > 1 and batch["frames"].shape[1] < len(WITH_LATER_STACK):
+                batch = {name: window[:, WITH_LATER_STACK] for name, window in batch.items()}
+            z = torch.as_tensor(encode({name: tensor.clone() for name, tensor in (batch | {"k": stored["k"]}).items()}))
+            if z.ndim != 2 or len(z) != len(stored["k"]):
+                raise UserError(f"encode must return the shape ({len(stored['k'])}, d_z), not {tuple(z.shape)}")
+            return z
+
+        with self.own_random_state():
+            branched = self.make_branches(branches) if branches and self.dataset.render != "video" else None
+            splits = self.train_set, self.test_set
+            metrics = evaluation.probe(encode_stored, *splits, self.fields, self.device, most=10 * self.args.probe_size)
+            if branched:
+                offset = max(self.dataset.offset, self.dataset.max_offset)
+                metrics |= probes.counterfactual_probes(encode_stored, self.fields, self.device, branched, offset)
+        return self.record("trained", "lam", metrics)
+
+    def score_files(self, folder: str | Path) -> dict[str, Any]:
+        """The linear probe of the latent actions in a folder's train.npz and test.npz, as export_latents.py writes."""
+        if not len(self.test_set.labelled_episodes):
+            raise UserError(f"{self.test_set.folder} cannot score latent actions: {NO_LABELS}")
+        pairs = []
+        for split in (self.train_set, self.test_set):
+            z = read_latents(Path(folder, f"{split.split}.npz"), split)
+            t = split.some(10 * self.args.probe_size, labelled=True)
+            probed = z[np.searchsorted(split.transitions, t)].astype(np.float64)
+            pairs += [torch.from_numpy(probed), torch.from_numpy(split.rows["action"][t])]
+        x, y, x_test, y_test = pairs
+        if x.shape[1] != x_test.shape[1]:
+            raise UserError(f"{folder}: z has {x.shape[1]} dimensions in train.npz, but {x_test.shape[1]} in test.npz")
+        metrics = evaluation.nmse(x, y, x_test, y_test, evaluation.action_variance(self.train_set))
+        return self.record("trained", "lam", metrics | evaluation.collapse(x))
+
+    def score_policy(
+        self, act: Callable[[Tensor], Any], num_labels: int, history: int = 3, reset: Callable[[], Any] | None = None
+    ) -> dict[str, Any]:
+        """Plays our evaluation episodes. act: the last frames, uint8 (B, history, H, W, 3), to actions (B, A).
+
+        num_labels: how many true actions the policy was trained with.
+        reset: for a policy with a state; it is called before each B episodes, which begin together.
+        """
+        if history < 1 or num_labels < 0:
+            raise UserError(f"history={history}, num_labels={num_labels}: they must be at least 1 and 0")
+        if self.dataset.render != "video":
+            evaluation.check_rollouts(self.test_set, self.args)
+        elif reset:
+            raise UserError(f"{self.test_set.folder} holds recordings, whose open-loop error needs a stateless policy")
+
+        def checked(frames: Tensor) -> Tensor:
+            actions = torch.as_tensor(act(frames.clone()))
+            if actions.shape != (shape := (len(frames), self.test_set.meta["action_dim"])):
+                raise UserError(f"act must return the shape {shape}, not {tuple(actions.shape)}")
+            if actions.isnan().any():
+                raise UserError("act has returned NaN")
+            return actions.clamp(-1, 1)
+
+        checked.history = int(history)  # type: ignore[attr-defined]
+        with self.own_random_state():
+            torch.manual_seed(evaluation.SEED)  # for a policy that samples its actions
+            metrics = evaluation.rollout(checked, self.test_set, self.args, self.device, reset=reset)
+        return self.record(f"policy-{num_labels}", f"policy-{num_labels}", metrics)
+
+
+def read_latents(path: Path, dataset: Dataset) -> np.ndarray:
+    """The z (N, d_z) of a file. UserError unless it has a row for each transition of the split, in their order."""
+    expected = dataset.positions(dataset.transitions)
+    try:
+        with np.lib.npyio.NpzFile(path) as file:
+            if missing := {"z", *expected} - {*file}:
+                raise UserError(f"{path} lacks {' and '.join(sorted(missing))}; it needs z, episode and frame")
+            arrays = {name: np.asarray(file[name]) for name in ("z", *expected, "action") if name in file}
+    except (OSError, ValueError, zipfile.BadZipFile) as error:
+        raise UserError(f"{path} does not open as an npz file ({error})") from error
+    z = arrays["z"]
+    if z.ndim != 2 or not z.shape[1] or z.dtype.kind not in "fiub":
+        raise UserError(f"{path}: z must be numbers of the shape (transitions, dimensions), not {z.dtype} {z.shape}")
+    if len(z) != len(dataset):
+        raise UserError(f"{path} has {len(z):,} latent actions, but {dataset.folder} has {len(dataset):,} transitions")
+    if not all(np.array_equal(arrays[name], column) for name, column in expected.items()):
+        raise UserError(f"{path}: episode and frame are not those of {dataset.folder}; sort by episode, then by frame")
+    true_actions = dataset.rows["action"][dataset.transitions]
+    if not np.array_equal(arrays.get("action", true_actions), true_actions, equal_nan=True):
+        raise UserError(f"{path} has other actions than {dataset.folder}, so it comes from another dataset")
+    return z
