@@ -19,7 +19,7 @@ import sys
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 from common import locks
 from common.action_columns import Column
@@ -116,11 +116,13 @@ def write(args: Videos | Lerobot | Arrays | Authors, folder: Path) -> None:
         if meta:
             keep_settings(folder / "meta.json", settings, resume.advice(folder))
         if not resume.is_complete(folder, meta):
+            resume.remove_partial_files(folder)
             import_published(args, folder, settings, SHARD_BYTES)
     else:
         if args.name in TASKS:
             raise UserError(f"--name must not be a task's, as {args.name} is")
         args.check()
+        resume.remove_partial_files(folder)
         settings["reduce"] = args.reduce or "last"
         settings |= resume.describe_sources(settings, args.data_dir)
         if args.add:
@@ -131,14 +133,23 @@ def write(args: Videos | Lerobot | Arrays | Authors, folder: Path) -> None:
             make(replace(args, **resume.former_settings(folder, meta)), folder, settings)
 
 
+def import_lock(folder: Path) -> BinaryIO:
+    """Waits for any other import under this name, whose shards would mix with this one's."""
+    path = folder.with_name(f".{folder.name}.import.lock")
+    try:
+        return locks.lock(path, wait=False)
+    except BlockingIOError:
+        print(f"{folder}: waiting for another import under this name to end", flush=True)
+        return locks.lock(path, wait=True)
+
+
 def main(args: Source) -> None:
     validate_args(args)
     if isinstance(args, legacy.Legacy):
         legacy.convert(args)
         return
     folder = args.data_dir / args.name
-    with locks.lock(args.data_dir / f".{args.name}.import.lock", wait=True):
-        resume.remove_partial_files(folder)
+    with import_lock(folder):
         write(args, folder)
         summarise(args, folder)
 

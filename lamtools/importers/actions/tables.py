@@ -265,7 +265,7 @@ def parse_rows(path: Path, rows: list[Line], separator: str, width: int) -> np.n
     texts = [PACKED_LIST.sub(lambda match: match[1].replace("&", separator), row.text) for row in rows]
     texts = [(" ".join(text.split()) if separator == " " else text) + separator + ROW_END for text in texts]
     longest = max(texts, key=lambda text: text.count(separator))
-    if (count := len(split(longest, separator)[1:])) > MAX_COLUMNS:
+    if (count := len(trimmed(split(longest, separator)))) > MAX_COLUMNS:
         raise UserError(f"{path} has {count:,} columns, more than the limit of {MAX_COLUMNS:,}")
     names = range(max(longest.count(separator), width) + 1)
     options = {"dtype": object, "na_filter": False, "skipinitialspace": True, "chunksize": 1 + 10**6 // len(names)}
