@@ -48,7 +48,7 @@ def walk(root: Path) -> Iterator[tuple[Path, list[str], list[str]]]:
     """As `os.walk`, but it follows links to folders, and visits each folder once."""
     visited = {root.resolve()}
     for folder, subfolders, names in os.walk(root, followlinks=True):
-        targets = {}
+        targets: dict[Path, str] = {}
         for name in sorted(subfolders):
             target = Path(folder, name).resolve()
             is_detour = target.is_relative_to(root.resolve()) or root.resolve().is_relative_to(target)

@@ -174,8 +174,8 @@ def warn_of_hdr(videos: set[Path]) -> None:
             if name := HDR_TRANSFERS.get(stream.codec_context.color_trc):
                 formats[video] = name
     if formats:
-        videos, name = some_of([*formats], 1), next(iter(formats.values()))
-        print(f"warning: {videos}: HDR ({name}) is not tone-mapped, so its colors are pale; convert it to SDR")
+        listed, name = some_of([*formats], 1), next(iter(formats.values()))
+        print(f"warning: {listed}: HDR ({name}) is not tone-mapped, so its colors are pale; convert it to SDR")
 
 
 def as_upright_rgb(
