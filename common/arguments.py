@@ -38,9 +38,10 @@ def parse_known_flags(
 ) -> tuple[Any, list[str]]:
     """As `parse_flags`, but it also returns the words that belong to none of the flags."""
     is_instance = dataclasses.is_dataclass(flags) and not isinstance(flags, type)
-    kind, default = (type(flags), flags) if is_instance else (flags, tyro.MISSING_NONPROP)
+    kind = type(flags) if is_instance else flags
     words = with_switches(map(with_home, words), switches_of(kind))
-    parsed = tyro.cli(kind, default=default, args=words, description=description, return_unknown_args=allow_unknown)
+    options: dict[str, Any] = {"return_unknown_args": allow_unknown} | ({"default": flags} if is_instance else {})
+    parsed = tyro.cli(kind, args=words, description=description, **options)
     args, unknown = parsed if allow_unknown else (parsed, [])
     configure_process(args)
     validate_args(args)

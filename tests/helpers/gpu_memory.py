@@ -61,6 +61,8 @@ def tensor_gib(script, suite):
             "action": torch.zeros(args.batch_size, task.action_dim),
         }
         with torch.autocast("cpu"):
+            if script == "laof":
+                batch["flow"] = module.target_flow(model, batch, args)
             loss = getattr(module, "slots_loss", module.lam_loss)(model, batch, args)["loss"]
         loss.backward()
     # The last update's gradients live until `zero_grad`, which follows the forward pass.
