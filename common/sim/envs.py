@@ -31,6 +31,7 @@ from common.sim.distractors import (
 from common.sim.rendering import MASK, Offscreen, describe_renderer, import_simulator, mujoco
 from common.tasks import Task, get_task
 
+FACE_MARGIN = 0.1  # around the view, for the filtering of texels at the edges of the skybox
 MIN_CAMERA_HEIGHT = 0.05  # m above the floor
 PUSH_PROBABILITY = 0.02  # of each step
 ROBOT = "base"  # Meta-World's body at the root of the robot
@@ -238,6 +239,7 @@ class DCSEnv(DistractingEnv):
     # The world's direction of each face of the skybox, in OpenGL's order.
     _FACES = np.array([(1, 0, 0), (-1, 0, 0), (0, 0, 1), (0, 0, -1), (0, -1, 0), (0, 1, 0)])
     _BELOW = 3
+    _CORNERS = np.array([(-1, -1, -1), (-1, 1, -1), (1, -1, -1), (1, 1, -1)])  # of the view; a camera looks along -z
 
     def __post_init__(self):
         super().__post_init__()
@@ -323,17 +325,25 @@ class DCSEnv(DistractingEnv):
         GL.glBindTexture(GL.GL_TEXTURE_CUBE_MAP, int(self._offscreen.contexts["distractor"].texture[0]))
         GL.glTexParameteri(GL.GL_TEXTURE_CUBE_MAP, GL.GL_TEXTURE_MIN_FILTER, GL.GL_LINEAR)  # there are no mipmaps
         GL.glPixelStorei(GL.GL_UNPACK_ALIGNMENT, 1)
-        cosines = -self._FACES @ data.cam_xmat[index].reshape(3, 3)[:, 2]
-        cosines[2:4] = abs(cosines[2:4])  # the floor's reflection shows what is above
         frame = self._player.frame
-        # Writing a face takes time. At 45 degrees of view, the picture shows no face more than 85.1 degrees aside.
-        for face in np.flatnonzero(cosines > 0.085):
+        for face in self._faces_in_view():  # writing a face takes time
             texels = frame
             if face == self._BELOW:
                 pixels = frame.view("V3")[..., 0]  # three bytes at once: twice as fast
                 texels = np.ascontiguousarray(pixels.T if along_x else pixels[:, ::-1]).view(np.uint8)
             target = GL.GL_TEXTURE_CUBE_MAP_POSITIVE_X + int(face)
             GL.glTexSubImage2D(target, 0, 0, 0, *frame.shape[1::-1], GL.GL_RGB, GL.GL_UNSIGNED_BYTE, texels)
+
+    def _faces_in_view(self) -> np.ndarray:
+        """The skybox faces that the camera may see. A face is hidden if all corners of the view lie nearer another."""
+        index = self.task.camera
+        extent = np.tan(np.radians(self.model.cam_fovy[index] / 2))
+        corners = self._CORNERS * (extent, extent, 1) @ self.data.cam_xmat[index].reshape(3, 3).T
+        nearness = corners @ self._FACES.T  # (corners, faces)
+        lead = (nearness[:, None, :] - nearness[:, :, None]).min(0)  # of each face over each other, at all corners
+        is_seen = lead.max(1) < FACE_MARGIN
+        is_seen[2:4] = is_seen[2:4].any()  # the floor's reflection shows what is above
+        return np.flatnonzero(is_seen)
 
 
 def _flatten(observation: dict[str, Any]) -> np.ndarray:
