@@ -155,7 +155,8 @@ def shares(
     clip = test_set.load("background") if has_clips else np.arange(len(test_set.episode_start) - 1)
     some = some[:, np.not_equal(*clip[test_set.episode_of(some)])]
     if not some.size:
-        return {}
+        reason = "no pair of test transitions has different backgrounds"
+        return not_measured("background_share", reason) | not_measured("agent_share", reason)
 
     def infer(batch: Batch) -> Tensor:
         torch.manual_seed(SEED)

@@ -77,7 +77,8 @@ def test_pairs_are_before_different_clips(data_dir):
     test_set = Dataset(data_dir, "planted", "test")
     for shard in test_set.shards:
         shard["background"] = np.zeros(len(shard["episode_start"]) - 1, np.int64)
-    assert evaluation.shares(lambda batch: batch["frames"], test_set, ["frames"], CPU, pairs=40) == {}
+    metrics = evaluation.shares(lambda batch: batch["frames"], test_set, ["frames"], CPU, pairs=40)
+    assert metrics["background_share"] is None and "different backgrounds" in metrics["agent_share_reason"]
 
 
 @pytest.mark.parametrize("pixels", [-3, -1, 0, 1, 3, 20])
