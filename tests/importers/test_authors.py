@@ -163,6 +163,7 @@ def test_killed_in_a_download(generated: Path, tmp_path: Path, monkeypatch: pyte
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Hub)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     environment = os.environ | {"HF_ENDPOINT": f"http://127.0.0.1:{server.server_port}", "NO_PROXY": "127.0.0.1"}
+    environment |= {"HF_HUB_DOWNLOAD_TIMEOUT": "100", "HF_HUB_ETAG_TIMEOUT": "100"}  # whatever the shell sets
     program = f"""
 import import_data, tyro
 import_data.SHARD_BYTES = 1.5e6
