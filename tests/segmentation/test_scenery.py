@@ -57,7 +57,7 @@ def test_a_real_hand_that_enters_beside_its_idle_twin():
     except UserError as error:
         pytest.skip(str(error))
     videos = sorted(G1.rglob("*.mp4"))
-    whole = [*media.frames(videos[30], [3.5]), *media.frames(videos[0], [0, 6])]
+    whole = [*media.frames_at(videos[30], [3.5]), *media.frames_at(videos[0], [0, 6])]
     frames = np.stack([media.as_square(frame[:, :170], 128, "squash") for frame in whole])
     write(frames, [0, 1, 3])
     predictor = weights.load_predictor(None, 512, torch.device("cpu"))

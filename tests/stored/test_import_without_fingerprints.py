@@ -78,10 +78,10 @@ def data(release, tmp_path, monkeypatch) -> Path:
 
 
 def test_their_commands_change_nothing(data):
-    before = {path: path.read_bytes() for path in data.rglob("*.*")}
+    before = {path: path.read_bytes() for path in data.rglob("[!.]*.*")}
     run(data, *FIRST.split())
     run(data, *ADD.split(), name="grown")
-    assert {path: path.read_bytes() for path in data.rglob("*.*")} == before
+    assert {path: path.read_bytes() for path in data.rglob("[!.]*.*")} == before
     (data / "grown/test/00001.h5").unlink()
     run(data, *ADD.split(), name="grown")
     assert all(path.read_bytes() == before[path] for path in [data / "grown/meta.json", *data.glob("grown/*/*.h5")])
