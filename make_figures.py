@@ -1,12 +1,10 @@
-"""Tables and figures of the paper from finished runs, beside the paper's own numbers.
+"""Tables and figures from finished runs, as Markdown, CSV, LaTeX and PDF: means over seeds, with 95% intervals.
 
-    python make_figures.py                          # reads runs/, writes figures/index.md and what it shows
-    python make_figures.py --laptop                 # of reproduce.py --laptop, with the table of the paper's claims
-    python make_figures.py --compare runs/lapo/cheetah-run/quick/seed1 runs/masklam/cheetah-run/quick/seed1
+    python make_figures.py                                  # reads runs/, writes figures/index.md and what it shows
+    python make_figures.py --rows LAPO MaskLAM mine=Ours    # chooses, orders and renames the rows
+    python make_figures.py --compare runs/{lapo,masklam}/cheetah-run/quick/seed*
 
-Runs of your own scripts and settings become rows and lines beside the paper's. What the paper's runs have not stands in
-brackets or titles. Runs with different code, settings, defaults, data or masks are never averaged; those with --quick
-are in figures/quick/index.md.
+Runs with different code, settings, data or masks are never averaged. Those with --quick go to figures/quick.
 """
 
 from __future__ import annotations
@@ -15,107 +13,207 @@ import re
 import sys
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
+from urllib.parse import quote
 
 import pandas as pd
 
 from common import pictures
-from common.arguments import PRESETS, parse_flags, validate_args
-from common.cli import UserError
+from common.arguments import parse_flags, validate_args
+from common.cli import UserError, atomic_path
 from common.installation import require_extra
-from lamtools.experiments import claims, overnight
+from lamtools.experiments import plots, tables
+from lamtools.experiments.experiments import OVERNIGHT, PRESETS
 from lamtools.experiments.model_figures import strips, umap_plots
-from lamtools.experiments.page import Page, escape_markdown
-from lamtools.experiments.paper import SEEDS
-from lamtools.experiments.plots import ablation_bars, against_paper, line_plots
-from lamtools.experiments.runs import (
-    KNOWN,
-    SWEEPS,
-    read_runs,
-    unfold,
-    with_labels,
-    with_lam_labels,
-    with_settings,
-    without_shared,
-)
-from lamtools.experiments.tables import LEGEND, compare, probe_warnings, score_tables
+from lamtools.experiments.paper import SUITES
+from lamtools.experiments.records import Line, describe, read_runs, run_folders
+from lamtools.experiments.reports import differences_from_record, preset_of, recorded
+from lamtools.experiments.rows import BASELINES, SWEEPS, choose_rows, name_rows
 from trained.loading import find_run
+
+PICTURED = ("cheetah-run", "push")
 
 
 @dataclass
 class Args:
-    runs_dir: Path = Path("runs")
-    """folder of the runs"""
+    runs_dir: Path | None = None
+    """folder of the runs; None: runs, or with --laptop runs/overnight if that has any"""
     out: Path = Path("figures")
     """folder to write to"""
-    env: list[str] = field(default_factory=lambda: ["cheetah-run", "push"])
-    """tasks of UMAP, Eigen-CAM and world models, which need the data sets"""
+    rows: list[str] = field(default_factory=list)
+    """the rows to show, in this order, as index.md names them; ROW=NAME renames one; none: all"""
+    env: list[str] = field(default_factory=list)
+    """the tasks to show; none: all, with UMAP and Eigen-CAM of cheetah-run and push"""
+    record: bool = False
+    """add the rows of our main table, which are runs with --laptop"""
+    model_figures: bool = True
+    """draw UMAP, Eigen-CAM and predicted frames, which need the weights and datasets, and take minutes"""
     data_dir: Path | None = None
-    """folder of the data sets; None: where each run had them"""
+    """folder of the datasets; None: where each run had them"""
     compare: list[Path] = field(default_factory=list)
-    """only print a short table of these runs: folders, or shipped ones, such as masklam-cheetah"""
+    """only print a table of these runs: folders, or shipped ones, such as masklam-cheetah"""
     quick: bool = False
     """only the runs that were made with --quick"""
-    seeds: int = SEEDS
-    """table cells with fewer seeds say how many they have"""
     laptop: bool = False
-    """only runs with --laptop, by default those in runs/overnight; figures/laptop/index.md opens with the claims"""
+    """only the runs that were made with --laptop, in figures/laptop"""
 
 
-def make_page(page: Page, runs: pd.DataFrame, args: Args) -> None:
-    """All tables and figures of runs at one scale."""
-    score_tables(page, with_settings(runs, "mask-source"))
-    page.sections += [f"{line}\n" for line in probe_warnings(runs)]
-    for run in runs.drop_duplicates(["env", "render", "data", "masks"]).itertuples():
-        if versions := [note for note in run.notes if re.fullmatch(r"(data set|masks) \d+", note)]:
-            line = f"{run.env}, {run.render}, {', '.join(versions)}: as in {run.folder}/args.json\n"
-            page.sections.append(escape_markdown(line))
-    for run in runs.drop_duplicates(["script", "variant", "code"]).itertuples():
-        for note in filter(re.compile(r"code \d+").fullmatch, run.notes):
-            page.sections.append(escape_markdown(f"{run.script}, {note}: as saved in {run.folder}\n"))
-    runs = runs[runs.render == "distractors"]
-    methods, none = with_settings(runs, "mask-source"), runs[:0]
-    for metric in ("normalised_paper", "normalised_data"):
-        line_plots(page, f"labels-{metric}", unfold(with_lam_labels(methods), "policies"), "labels", metric, none)
-    line_plots(page, "learning-curves", unfold(methods, "curve"), "samples", "nmse", none)
-    is_baseline = runs.script.isin(["lapo", "laom_labels", "laof", "lapo_slots", "linear_lam"])
-    baselines = {"mask-dilation": with_settings(runs[is_baseline])}
+class Page:
+    """A folder with index.md, whose tables are also there as CSV and LaTeX, and whose figures as PNG and PDF."""
+
+    def __init__(self, folder: Path, caption: str) -> None:
+        self.folder, self.sections = folder, list[str]()
+        self.about = f" ({caption})" if caption else ""
+
+    def write(self, name: str, text: str) -> None:
+        with atomic_path(self.folder / name) as path:
+            path.write_text(text)
+
+    def caption(self, title: str, values: pd.DataFrame) -> str:
+        seeds = tables.statistics(values).seeds
+        spread = f"Mean ± 95% interval over {seeds.max()} seeds" if seeds.max() > 1 else "One seed"
+        spread += "; a value without ± has no interval" if seeds.min() == 1 < seeds.max() else ""
+        return f"{title}{self.about}. {spread}."
+
+    def table(self, name: str, title: str, values: pd.DataFrame, index: list[str], columns: list[str]) -> None:
+        stats = tables.statistics(values).drop(columns="episodes").rename(columns={"label": "method"})
+        self.write(f"{name}.csv", stats.to_csv(index=False))
+        for_paper = tables.pivot(values.assign(episodes=None), index, columns, with_paper=False)
+        self.write(f"{name}.tex", tables.latex(for_paper, self.caption(title, values)))
+        table = tables.markdown(tables.pivot(values, index, columns))
+        files = f"[CSV]({quote(name)}.csv), [LaTeX]({quote(name)}.tex)"
+        self.sections.append(f"## {tables.escape_markdown(title)}\n\n{table}\n\n{files}")
+
+    def picture(self, name: str) -> Path:
+        """Adds a figure, which the caller saves at the path that it gets."""
+        self.sections.append(f"![{tables.escape_markdown(name)}]({quote(name)}.png)")
+        return self.folder / f"{name}.png"
+
+    def figure(self, name: str, figure: Any) -> None:
+        for path in (self.folder / f"{name}.pdf", self.picture(name)):
+            pictures.save(figure, path)
+
+
+def add_tables(page: Page, runs: pd.DataFrame) -> None:
+    """The main table, which averages over each suite's tasks, and a table for each metric, suite and render."""
+    values = tables.values_of(runs, list(tables.METRICS), with_means=True)
+    performance = next(
+        (name for name in ("score", "success_rate", "return", "open_loop") if values.metric.eq(name).any()), ""
+    )
+    main = values[values.metric.isin(["nmse", performance]) & ~tables.is_in_a_mean(values)]
+    if len(main):
+        page.table("main-table", "Main results", main, ["label"], ["task", "metric"])
+        page.figure("main-table", plots.bars(main, page.caption("Main results", main)))
+    suites = {env: suite for suite, envs in SUITES.items() for env in envs}
+    suite = values.env.map(
+        lambda env: suites.get(env) or next((name for name in SUITES if env.startswith(name)), "other")
+    )
+    for (metric, name, render), part in values.groupby(["metric", suite, "render"], observed=True):
+        title = f"{tables.METRICS[metric][0]}: {name}, {render} frames"
+        page.table(f"{metric}-{name}-{render}".lower().replace(" ", "-"), title, part, ["label"], ["task"])
+
+
+def add_curves(page: Page, name: str, title: str, points: pd.DataFrame, metric: str, levels: pd.DataFrame) -> None:
+    """A metric over the column x, for the rows that have several values of it. `levels` are runs to compare with."""
+    values = tables.values_of(points, [metric], with_means=True) if len(points) else points
+    values = (
+        values[values.groupby(["label", "task"], observed=True).x.transform("nunique") > 1] if len(values) else values
+    )
+    if len(values):
+        if values.x.nunique() < 9:
+            page.table(name, title, values, ["task", "label"], ["x"])
+        varied = "training samples" if name == "learning-curves" else name.replace("-", " ")
+        levels = tables.values_of(levels, [metric], with_means=True)
+        page.figure(name, plots.lines(values, varied, page.caption(title, values), levels))
+
+
+def add_sweeps(page: Page, runs: pd.DataFrame) -> None:
+    """The curves over label budgets, over training, and over each of the paper's sweeps."""
+    keys, none = ["label", "env", "render", "seed"], runs[:0]
+    budgets, steps = [], []
+    for run in runs[~is_swept(runs)].to_dict("records"):
+        shared = {name: run[name] for name in keys}
+        stage_1 = run["line"].get("args", {}).get("lam_labels")
+        label = run["label"] + (f", {stage_1:,} labels in stage 1" if stage_1 else "")
+        budgets += [policy | shared | {"x": labels, "label": label} for labels, policy in run["policies"].items()]
+        steps += [shared | {"x": step["samples"], "nmse": step["nmse"]} for step in run["line"].get("curve", [])]
+    add_curves(page, "labels", "Score against the number of labels", pd.DataFrame(budgets), "score", none)
+    title = "NMSE during stage 1. Its probe has a tenth of the tables' samples, so it lies above their NMSE"
+    add_curves(page, "learning-curves", title, pd.DataFrame(steps), "nmse", none)
     for name in SWEEPS:
-        line_plots(page, name, with_settings(runs, name, "no-loss-mask"), name, "nmse", baselines.get(name, none))
-    ablation_bars(page, with_settings(runs[~is_baseline], *KNOWN.difference(SWEEPS, ["mask-source"])))
-    occluded = with_settings(runs, "occlusion", "no-loss-mask").query("occlusion > 0")
-    for env in args.env:
-        first = methods[(methods.env == env) & methods.has_lam].drop_duplicates("method")
-        umap_plots(page, env, first, args.data_dir)
-        strips(page, env, first, args.data_dir)
-        strips(page, f"{env}-occlusion", occluded[occluded.env == env].drop_duplicates("method"), args.data_dir)
+        flag = name.replace("_", "-")
+        points = runs.assign(
+            x=[line.get("args", {}).get(name) for line in runs.line],
+            label=runs.label.str.replace(rf" --{flag} \S+", "", regex=True),
+            paper_nmse=None,
+        )
+        baselines = runs[runs.method.isin(BASELINES)] if name == "mask_dilation" else none
+        add_curves(page, flag, f"NMSE against --{flag}", points.dropna(subset="x"), "nmse", baselines)
+
+
+def is_swept(runs: pd.DataFrame) -> pd.Series:
+    """Whether each run is a further point of a sweep, which the sweep's own table shows."""
+    flags = "|".join(name.replace("_", "-") for name in SWEEPS)
+    bases = runs.label.str.replace(rf" --({flags}) \S+", "", regex=True)
+    return (runs.label != bases) & (runs.label.groupby([bases, runs.env]).transform("nunique") > 2)
+
+
+def add_model_figures(page: Page, runs: pd.DataFrame, args: Args) -> None:
+    has_model = runs.line.map(lambda line: "folder" in line and "trained" in line and not line.get("external"))
+    runs = runs[has_model & (runs.render != "clean")].drop_duplicates(["label", "env"])
+    is_occluded = runs["flags"].map(lambda flags: any(flag.startswith("--occlusion") for flag in flags)).astype(bool)
+    for env in args.env or PICTURED:
+        plain = runs[(runs.env == env) & ~is_swept(runs) & ~is_occluded]
+        if len(plain):
+            umap_plots(page.picture, env, plain, args.data_dir)
+        strips(page.picture, env, plain, args.data_dir)
+        strips(page.picture, f"{env}-occlusion", runs[(runs.env == env) & is_occluded], args.data_dir)
+
+
+def rows_of(lines: list[Line], args: Args) -> tuple[pd.DataFrame, str, list[str]]:
+    """The chosen rows, their caption, and what sets the runs apart from our record."""
+    record = recorded(PRESETS, [line["env"] for line in lines]) if args.record else []
+    runs, caption = name_rows(lines, record)
+    return choose_rows(runs, args.rows) if args.rows else runs, caption, differences_from_record(lines, record)
+
+
+def write_page(folder: Path, lines: list[Line], args: Args) -> None:
+    runs, caption, warnings = rows_of(lines, args)
+    page = Page(folder, caption)
+    with pictures.plt.rc_context({"text.parse_math": False, "pdf.fonttype": 42}):  # a $ in a name starts no formula
+        add_tables(page, runs if args.rows else runs[~is_swept(runs)])
+        add_sweeps(page, runs)
+        if args.model_figures:
+            add_model_figures(page, runs, args)
+    title = tables.escape_markdown(f"Runs{page.about}")
+    page.write(
+        "index.md",
+        "\n\n".join([f"# {title}", tables.LEGEND, *page.sections, *tables.footnotes(runs), *warnings]) + "\n",
+    )
+    print(re.sub(r"\n\n\[CSV.*", "", next(iter(page.sections), "")), *warnings, sep="\n\n")
+    print(f"\nOpen {folder / 'index.md'}. Beside it are main-table.tex, main-table.csv, main-table.pdf and the others.")
 
 
 def main(args: Args) -> None:
     validate_args(args)
     require_extra("figures", "tabulate")
     if args.compare:
-        print(compare([find_run(run) for run in args.compare]))
-        return
-    require_extra("figures", "jinja2", "umap")
-    if args.laptop and args.runs_dir == Args.runs_dir:
-        args.runs_dir = overnight.RUNS_DIR
-    selected = read_runs(args.runs_dir)
-    for preset in (preset for preset in PRESETS if getattr(args, preset)):
-        selected = selected[selected[preset]]
-        if selected.empty:
-            raise UserError(f"{args.runs_dir} has no finished runs that were made with --{preset}")
-    for quick, of_scale in selected.groupby("quick"):
-        runs, about = without_shared(of_scale)
-        page = Page(args.out / ("quick" if quick else "laptop" if args.laptop else ""), about, args.seeds)
-        with pictures.plt.rc_context({"text.parse_math": False}):  # a $ in a name starts no formula
-            make_page(page, with_labels(runs), args)
-            if args.laptop and against_paper(with_labels(runs), page.folder / "nmse-against-paper.png"):
-                page.sections.insert(0, "![Our NMSE against the paper's](nmse-against-paper.png)\n")
-        if args.laptop:
-            page.sections.insert(0, f"## The paper's claims\n\n{claims.LEGEND}\n{claims.markdown(of_scale)}\n")
-        title = escape_markdown(f"Runs in {args.runs_dir}{about}")
-        page.write("index.md", "\n".join([f"# {title}\n", LEGEND, *page.sections]))
-        print(page.folder / "index.md")
+        runs, caption, warnings = rows_of([describe(find_run(run)) for run in args.compare], args)
+        return print(tables.summary(runs, caption), *warnings, sep="\n\n")
+    require_extra("figures", "jinja2", *["umap"] * args.model_figures)
+    overnight = Path("runs", OVERNIGHT.folder)
+    runs_dir = args.runs_dir or (overnight if args.laptop and run_folders(overnight) else Path("runs"))
+    wanted = "quick" if args.quick else "laptop" if args.laptop else ""
+    lines = [line for line in read_runs(runs_dir) if wanted in ("", preset_of(line))]
+    lines = [line for line in lines if not args.env or line["env"] in args.env]
+    if not lines:
+        kind = f" with --{wanted}" * bool(wanted) + f" of {' or '.join(args.env)}" * bool(args.env)
+        raise UserError(f"{runs_dir} has no finished runs{kind}; reproduce.py makes them, or give --runs-dir")
+    full = [line for line in lines if preset_of(line) != "quick"]
+    if full:
+        write_page(args.out / ("laptop" if args.laptop else ""), full, args)
+    if len(full) < len(lines) and not (full and args.rows):  # --rows names the rows of one page
+        write_page(args.out / "quick", [line for line in lines if preset_of(line) == "quick"], args)
 
 
 if __name__ == "__main__":

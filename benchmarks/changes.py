@@ -1,4 +1,4 @@
-"""What an ordinary day does to a camera's frames, up to the tolerances of extras/scene.py."""
+"""What an ordinary day does to a camera's frames, up to the tolerances of lamtools/robot/scene.py."""
 
 from __future__ import annotations
 

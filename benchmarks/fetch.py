@@ -53,7 +53,7 @@ LATENTS = "--laptop --idm-mask --stages lam --probe-size 10 --batch-size 16 --la
 LAPTOP_LATENTS = "--laptop --idm-mask --stages lam"
 KEYPOINT_LATENTS = f"{LAPTOP_LATENTS} --keypoint-flow --lam-lr 0.01 --batch-size 16 --lam-updates 2000"
 LatentLabels = Literal["MaskLAM", "MaskLAM-laptop", "MaskLAM-keypoints"]
-Labels = Literal["learned", "pose", LatentLabels, "IDM-laptop", "play", "play+ten", "alone", "true"]
+Labels = Literal["learned", LatentLabels, "IDM-laptop", "play", "play+ten", "alone", "true"]
 
 
 @dataclass
@@ -163,8 +163,6 @@ def infer_actions(args: Args, source: str, seed: int) -> str:
         flags += ["--latents", str(train_latents(args, LAPTOP_LATENTS, "laptop", 1))]
     elif source == "MaskLAM-keypoints":
         flags += ["--latents", str(train_latents(args, KEYPOINT_LATENTS, "keypoints", 1))]
-    else:
-        flags += ["--code", "pose" if source == "pose" else "learned"]
     if source.startswith("play"):
         flags += ["--labels-from", str(args.folder / "data" / f"{args.scene}-play")]
     words = [*shared_flags(args, seed), *flags, *shlex.split(args.label_flags)]

@@ -3,7 +3,7 @@
 python -m benchmarks.front_page --lapo runs/lapo/cheetah-run/laptop_mask-source=sam/seed2 \\
     --masklam runs/masklam/cheetah-run/laptop_mask-source=sam/seed2
 
-The README shows these runs of reproduce.py defaults. Without flags, it films those of benchmarks.control_suite.
+These are runs of reproduce.py defaults, and the default flags.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ GAP = 6  # pixels between panels
 
 @dataclass
 class Args:
-    lapo: Path = Path("runs/control-suite/lapo/cheetah-run/LAPO/seed1")
-    masklam: Path = Path("runs/control-suite/masklam/cheetah-run/MaskLAM/seed1")
+    lapo: Path = Path("runs/lapo/cheetah-run/laptop_mask-source=sam/seed2")
+    masklam: Path = Path("runs/masklam/cheetah-run/laptop_mask-source=sam/seed2")
     output: Path = Path("docs/cheetahs.gif")
     """a GIF, or an MP4 file"""
     steps: int = 160

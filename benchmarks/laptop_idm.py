@@ -1,4 +1,4 @@
-"""baselines.masked_idm with the IDM and inputs of 0.29.1's `masklam.py --laptop`: it learns from labels, not video.
+"""baselines.masked_idm with the IDM and inputs of `masklam.py --laptop --idm-mask`: it learns from labels, not video.
 
     python -m benchmarks.laptop_idm --env push --mask-source sam --num-episodes 10 --name idm
 
@@ -10,15 +10,14 @@ from __future__ import annotations
 import sys
 
 import numpy as np
-import tyro
 from torch import Tensor, nn
 
 import masklam
 from baselines import masked_idm
 from baselines.masked_idm import Args
-from benchmarks.records import with_former_preset
 from common.arguments import parse_flags
 from common.data import Dataset
+from common.tasks import is_meta_world
 
 OFFSETS = (-4, -2, 0, 2, 4, 8)  # two stacks of three frames, of which the first ends at t
 DEFAULTS = Args(name="laptop-idm", updates=600)
@@ -29,9 +28,10 @@ class LaptopIDM(nn.Module):
 
     def __init__(self, dataset: Dataset, keypoint_flow: bool = False) -> None:
         super().__init__()
-        _, *flags = with_former_preset("masklam.py --laptop", dataset.env).split()
-        self.args = tyro.cli(masklam.Args, args=flags, default=masklam.defaults(dataset.env, quick=False, laptop=True))
-        self.args.keypoint_flow = keypoint_flow
+        self.args = masklam.defaults(dataset.env, quick=False, laptop=True)
+        self.args.idm_mask, self.args.keypoint_flow = True, keypoint_flow
+        if is_meta_world(dataset.env):
+            self.args.latent_dim = 512  # as in the row MaskLAM-laptop of benchmarks.ten_episodes
         self.model = masklam.LatentActionModel(self.args, dataset.image_size, dataset.meta["action_dim"])
         self.decoder = masklam.ActionDecoder(self.args.latent_dim, dataset.meta["action_dim"])
 

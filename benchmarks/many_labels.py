@@ -67,7 +67,7 @@ def main(args: Args) -> None:
         repeat(train_set, Path(data_dir, args.env), times)
         flags = f"--env {args.env} --mask-source {args.mask_source} --num-labels {args.num_labels} --device cpu"
         process = subprocess.Popen(
-            [sys.executable, ROOT / "label_actions.py", *flags.split(), "--code", "pose", "--data-dir", data_dir],
+            [sys.executable, ROOT / "label_actions.py", *flags.split(), "--data-dir", data_dir],
             env=os.environ | {"OMP_NUM_THREADS": "1"},
             preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_DATA, (cap, cap)),
         )

@@ -1,10 +1,8 @@
-"""Distilled masks with the defaults of make_masks.py: their quality and cost, and MaskLAM's NMSE with them.
+"""Distilled masks with the defaults of make_masks.py: their quality beside SAM's, and their cost.
 
-    python -m benchmarks.masks quality --data-dir data/benchmark
-    python -m benchmarks.masks memory --data-dir data/benchmark
-    python -m benchmarks.masks nmse --data-dir data/benchmark
+    python -m benchmarks.masks --data-dir data/masks
 
-Each part makes the data and masks that it lacks, and adds to one record. Times are processor seconds of one thread.
+It makes the data and masks that it lacks, and adds to one record. Times are processor seconds of one thread.
 With --carry, SAM carries the default boxes from one frame; those masks and records have names of their own.
 """
 
@@ -17,16 +15,14 @@ import re
 import shlex
 import subprocess
 import sys
-import tempfile
 import time
 import zlib
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Literal, cast
+from typing import Any, cast
 
 import numpy as np
 import torch
-import tyro
 
 from common.arguments import parse_flags
 from common.cli import UserError, read_json, write_json
@@ -53,21 +49,15 @@ DATASETS = {
     "push": "--image-size 128 --train-transitions 2500 --test-transitions 1000",
     "door-open": "",
 }
-MASKLAM = (
-    "masklam.py --quick --stages lam --lam-updates 500 --probe-size 600 "
-    "--predict-mask 1 --latent-tanh --latent-dim 512 --fdm-reduction 2"
-)
 SAMPLE_EPISODES, SAMPLE_FRAMES = 4, 8  # that SAM tracks; at the eighth frame its memory is full
 MASK = "distractor/mask"
 
 
 @dataclass
 class Args:
-    part: tyro.conf.Positional[Literal["quality", "memory", "nmse"]]
     env: tuple[str, ...] = ()
     """tasks; none: those of the docs"""
-    data_dir: Path = Path("data/benchmark")
-    runs_dir: Path = Path("runs/benchmark")
+    data_dir: Path = Path("data/masks")
     davis_dir: Path = Path("data/DAVIS")
     expert_dir: Path | None = None
     record: Path = Path("benchmarks/results/masks_cpu.json")
@@ -186,59 +176,19 @@ def quality(args: Args, env: str) -> dict[str, Any]:
     return metrics
 
 
-def memory(args: Args, env: str) -> dict[str, Any]:
-    """The peak heap of labelling a dataset and ten copies of it. SAM and the training see a fixed number of frames."""
-    prepare(args, env)
-    source = (args.data_dir / env).resolve()
-    meta = read_json(source / "meta.json")
-    frames = sum(int(Dataset(args.data_dir, env, split).shard_start[-1]) for split in meta["shards"])
-    metrics = {}
-    for copies in (1, 10):
-        with tempfile.TemporaryDirectory() as directory:
-            folder = Path(directory, env)
-            shards = {split: copies * count for split, count in meta["shards"].items()}
-            write_json(folder / "meta.json", meta | {"shards": shards})
-            for split, count in meta["shards"].items():
-                (folder / split).mkdir()
-                for number in range(shards[split]):
-                    (folder / split / f"{number:05d}.h5").symlink_to(source / split / f"{number % count:05d}.h5")
-            cost = run("make_masks.py", env, folder.parent, "--student", source / f"{args.masks}.distractor.pt")
-            metrics[f"{copies * frames} frames"] = cost
-    return metrics
-
-
-def nmse(args: Args, env: str) -> dict[str, Any]:
-    """MaskLAM's first stage with the simulator's masks and with distilled ones, seeds 1 to 3."""
-    prepare(args, env)
-    runs = []
-    for masks, seed in itertools.product(("gt", args.masks), (1, 2, 3)):
-        command = f"{MASKLAM} --mask-source {masks} --variant {masks} --seed {seed}"
-        run(command, env, args.data_dir, "--runs-dir", args.runs_dir)
-        result = read_json(args.runs_dir / "masklam" / env / masks / f"seed{seed}/result.json")
-        metrics = {name: value for name, value in result["trained"].items() if isinstance(value, float)}
-        origin = {"masks": masks, "seed": seed, "commit": result["stages"]["lam"]["commit"]}
-        runs.append(origin | metrics | {"nmse_untrained": result["untrained"]["nmse"]})
-    return {"runs": runs}
-
-
 def main(args: Args) -> None:
     torch.set_num_threads(1)
-    measure, tasks = {
-        "quality": (quality, list(DATASETS)),
-        "memory": (memory, ["hopper-hop"]),
-        "nmse": (nmse, ["cheetah-run", "door-open"]),
-    }[args.part]
     commit = subprocess.check_output(["git", "describe", "--always", "--dirty"], text=True).strip()
-    for env in args.env or tasks:
+    for env in args.env or DATASETS:
         entry = {
-            "command": f"python -m benchmarks.masks {args.part} --env {env}" + (" --carry" if args.carry else ""),
+            "command": f"python -m benchmarks.masks --env {env}" + (" --carry" if args.carry else ""),
             "commit": commit,
             "machine": machine(torch.device("cpu")),
             "torch": torch.__version__,
-        } | measure(args, env)
+        } | quality(args, env)
         print(entry, flush=True)
         record = read_json(args.record) if args.record.exists() else {}
-        record.setdefault(f"{args.part}, carried" if args.carry else args.part, {})[env] = entry
+        record.setdefault("quality, carried" if args.carry else "quality", {})[env] = entry
         write_json(args.record, record)
 
 

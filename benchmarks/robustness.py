@@ -128,7 +128,7 @@ def train(args: Args) -> Path:
     data_dir = args.folder / "data"
     if not (data_dir / args.training / "sam.quality.json").exists():
         record_dataset(args)
-    label_actions.main(label_actions.Args(args.training, mask_source="sam", data_dir=data_dir, code="pose"))
+    label_actions.main(label_actions.Args(args.training, mask_source="sam", data_dir=data_dir))
     flags = ["--env", args.training, "--mask-source", "sam", "--variant", "default", *shlex.split(args.policy_flags)]
     flags += ["--data-dir", str(data_dir), "--runs-dir", str(args.folder / "runs")]
     keypoint_policy.main(tyro.cli(keypoint_policy.Args, args=flags))

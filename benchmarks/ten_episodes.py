@@ -19,16 +19,13 @@ from typing import Any
 
 import pandas as pd
 
-from benchmarks.few_labels import cell, count_labels, run_logged
-from benchmarks.records import with_former_preset
-from common import pictures
+from benchmarks.few_labels import cell, run_logged
 from common.arguments import parse_flags
 from common.cli import UserError, read_json, write_json
-from common.data import Dataset
 from common.installation import ROOT
 from common.system import cpu_count
 from common.tasks import is_meta_world
-from lamtools.experiments.paper import DMW, PAPER
+from lamtools.experiments.paper import DMW, NUMBERS
 from lamtools.segmentation.weights import download
 
 # The recipe was tuned on datasets with seeds 0 and 1, and on other rollouts.
@@ -36,32 +33,20 @@ DATA = (
     "make_dataset.py --quick --seed 2 --image-size 128 --renders distractor --quality draft --episode-length 200 "
     "--train-transitions 16000 --test-transitions 1000 --shard-transitions 2000"
 )
-# The same train split with a larger test split, from benchmarks.nmse. It serves where --data-dir holds it.
-NMSE_DATA = "make_dataset.py --laptop --seed 2 --num-videos 0 --train-transitions 16000 --test-transitions 6400"
 PLAY_TASK = "reach"
 PLAY = "--expert play --train-transitions 4800"  # a minute, at 80 steps a second
 SEGMENTER = ROOT / "pretrained" / "metaworld-segmenter.pt"
+LABEL = "label_actions.py"
 POLICY = "keypoint_policy.py --mask-source sam --eval-episodes 50 --eval-steps 200 --eval-envs 1 --capture-video"
 EVAL_SEED = 10  # plus the run's seed
 HARD_TASKS = ["reach", "push", "pick-place", "peg-insert-side"]
 
-# Where a policy's actions come from. Latent action models are trained once per task, whatever the seed.
-STAGE_1 = "--quick --stages lam --probe-size 100 --batch-size 8"
-LATENTS = {
-    "LAPO": f"lapo.py {STAGE_1} --lam-updates 1000",
-    "MaskLAM": f"masklam.py {STAGE_1} --lam-updates 1000 --mask-source sam",
-    "MaskLAM-flags": f"masklam.py {STAGE_1} --lam-updates 1600 --mask-source sam "
-    "--predict-mask 1 --latent-tanh --latent-dim 512 --fdm-reduction 2",
-    "MaskLAM-patch": "masklam.py --laptop --stages lam --probe-size 100 --batch-size 16 --lam-updates 1500 "
-    "--mask-source sam",
-    "MaskLAM-laptop": "masklam.py --laptop --stages lam --mask-source sam",
-}
-IDM = (
-    "-m baselines.idm --quick --encoder strided --swap-backgrounds --mask-source sam --idm-updates 1500 --idm-lr 2e-3 "
-    "--probe-size 100 --policy-updates 1 --eval-episodes 1 --eval-steps 1"  # only its labels are used
+# MaskLAM is trained once per task, whatever the seed, and has these flags in the record.
+MASKLAM = (
+    "masklam.py --laptop --stages lam --mask-source sam --idm-mask --latent-dim 512 --probe-size 1000 "
+    "--lam-updates 2000 --lam-lr 0.003 --lam-weight-decay None"
 )
-MASKED_IDMS = {"IDM-masked": "-m baselines.masked_idm", "IDM-laptop": "-m benchmarks.laptop_idm"}
-LABELS = [*LATENTS, "pose", "learned", "play", "IDM", *MASKED_IDMS, "alone", "true"]
+LABELS = ["MaskLAM-laptop", "learned", "play", "IDM-laptop", "alone", "true"]
 
 
 @dataclass
@@ -69,11 +54,9 @@ class Args:
     tasks: tuple[str, ...] = tuple(DMW)
     """Meta-World tasks"""
     labels: tuple[str, ...] = ("learned",)
-    """what the policies clone. learned, pose: actions inferred from that code; LAPO, MaskLAM, MaskLAM-flags,
-    MaskLAM-patch, MaskLAM-laptop: from their z; IDM: by a supervised inverse dynamics model; IDM-masked: by one that
-    gets masks and several offsets, as the codes do; IDM-laptop: by one with MaskLAM-laptop's encoder and masks; play:
-    from the learned code with the labels of random play, and none of the task's; alone: only the labelled episodes;
-    true: all true actions"""
+    """what the policies clone. learned: the actions of label_actions.py; MaskLAM-laptop: those that it decodes from
+    MaskLAM's z; IDM-laptop: those of a supervised IDM with that encoder and masks; play: label_actions.py with the
+    labels of random play, and none of the task's; alone: only the labelled episodes; true: all true actions"""
     episodes: tuple[int, ...] = (10,)
     """numbers of labelled episodes"""
     seeds: tuple[int, ...] = (1, 2, 3)
@@ -92,12 +75,6 @@ class Args:
     """a JSON file to add the results to; the tables then show all that it holds"""
     hard_seeds: tuple[int, ...] = ()
     """further seeds for reach, push, pick-place and peg-insert-side"""
-    figure: Path | None = None
-    """an image file for success against the number of labelled episodes"""
-
-    def __post_init__(self) -> None:
-        if self.hard_seeds is None or isinstance(self.hard_seeds, Path):  # releases have had either in this position
-            self.figure, self.hard_seeds = self.hard_seeds, ()
 
 
 def seeds_and_tasks(args: Args) -> list[tuple[int, str]]:
@@ -115,28 +92,20 @@ def execute(args: Args, task: str, name: str, command: str, *flags: object) -> N
 def train(args: Args, task: str, variant: str, seed: int, command: str) -> Path:
     """Runs a training script to its end, and returns the run's folder."""
     flags = ["--runs-dir", args.runs_dir, "--variant", variant, "--seed", seed]
-    execute(args, task, f"{variant}_seed{seed}", with_former_preset(command, task), *flags)
+    execute(args, task, f"{variant}_seed{seed}", command, *flags)
     (folder,) = args.runs_dir.glob(f"*/{task}/{variant}/seed{seed}")
     return folder
 
 
-def data_command(args: Args, task: str) -> str:
-    meta = args.data_dir / task / "meta.json"
-    return NMSE_DATA if meta.exists() and read_json(meta).get("laptop") else DATA
-
-
 def render(args: Args, task: str, flags: str = "") -> None:
     """Makes a task's dataset, on all cores."""
-    meta = args.data_dir / task / "meta.json"
-    seed = ["--seed", read_json(meta).get("seed", 0)] if meta.exists() else []  # an earlier release took another
-    command = f"{data_command(args, task)} {flags}"
-    execute(args, task, "data", command, "--backgrounds", args.backgrounds, "--davis-dir", args.davis_dir, *seed)
+    execute(args, task, "data", f"{DATA} {flags}", "--backgrounds", args.backgrounds, "--davis-dir", args.davis_dir)
 
 
-def prepare(args: Args, task: str) -> dict[str, Path]:
-    """Makes a dataset's masks, and trains its latent action models. Returns their folders."""
+def prepare(args: Args, task: str) -> Path | None:
+    """Makes a dataset's masks. If the labels need MaskLAM, it trains that too, and returns its folder."""
     execute(args, task, "masks", "make_masks.py", *(["--distill"] if args.distill else ["--student", SEGMENTER]))
-    return {name: train(args, task, f"lam-{name}", 1, LATENTS[name]) for name in args.labels if name in LATENTS}
+    return train(args, task, "lam-MaskLAM-laptop", 1, MASKLAM) if "MaskLAM-laptop" in args.labels else None
 
 
 def record_play(args: Args) -> None:
@@ -146,28 +115,22 @@ def record_play(args: Args) -> None:
     prepare(args, PLAY_TASK)
 
 
-def infer_actions(args: Args, task: str, source: str, episodes: int, seed: int, latents: dict[str, Path]) -> str:
+def infer_actions(args: Args, task: str, source: str, episodes: int, seed: int, latents: Path | None) -> str:
     """Stores the actions from one source beside the dataset, and returns their name."""
     name = f"{source}-{episodes}-seed{seed}"
-    if source == "IDM":
-        count = count_labels(Dataset(args.data_dir, task, "train"), episodes, seed)
-        folder = train(args, task, f"idm-{episodes}", seed, f"{IDM} --num-labels {count}")
-        execute(args, task, f"labels-{name}", "-m benchmarks.idm_labels", "--run", folder, "--name", name)
-    else:
-        flags = ["--num-episodes", episodes, "--seed", seed, "--name", name]
-        flags += ["--latents", latents[source]] if source in latents else []
-        flags += ["--code", source] if source in ("pose", "learned") else []
-        flags += ["--labels-from", args.data_dir / "play" / PLAY_TASK] if source == "play" else []
-        script = MASKED_IDMS.get(source, "label_actions.py")
-        execute(args, task, f"labels-{name}", f"{script} --mask-source sam", *flags)
+    flags = ["--num-episodes", episodes, "--seed", seed, "--name", name]
+    flags += ["--latents", latents] if source == "MaskLAM-laptop" else []
+    flags += ["--labels-from", args.data_dir / "play" / PLAY_TASK] if source == "play" else []
+    script = "-m benchmarks.laptop_idm" if source == "IDM-laptop" else LABEL
+    execute(args, task, f"labels-{name}", f"{script} --mask-source sam", *flags)
     return name
 
 
-def measure(args: Args, task: str, labels: str, episodes: int, seed: int, latents: dict[str, Path]) -> dict[str, Any]:
+def measure(args: Args, task: str, labels: str, episodes: int, seed: int, latents: Path | None) -> dict[str, Any]:
     """Trains and evaluates one policy. Returns its row of the record."""
     actions, quality = "true", None
     if labels != "true":
-        actions = infer_actions(args, task, "pose" if labels == "alone" else labels, episodes, seed, latents)
+        actions = infer_actions(args, task, "learned" if labels == "alone" else labels, episodes, seed, latents)
     if labels not in ("true", "alone"):
         quality = read_json(args.data_dir / task / f"actions-{actions}.quality.json")
     command = f"{POLICY} --eval-seed {EVAL_SEED + seed} --actions {actions}" + (
@@ -183,8 +146,6 @@ def measure(args: Args, task: str, labels: str, episodes: int, seed: int, latent
         "labels": labels,
         "episodes": episodes,
         "seed": seed,
-        "data": f"python {data_command(args, task)}",
-        "data_seed": read_json(args.data_dir / task / "meta.json").get("seed", 0),
         "backgrounds": args.backgrounds,
         "segmenter": "distilled on the task" if args.distill else SEGMENTER.name,
         "command": f"python {command} --env {task} --seed {seed}",
@@ -202,7 +163,7 @@ def table(runs: pd.DataFrame) -> str:
 
     A mean over tasks takes only the seeds that all of them have.
     """
-    paper = read_json(PAPER)["return"]["dmw"]["distractor"]["MaskLAM@SAM"]
+    paper = NUMBERS["return"]["dmw"]["distractor"]["MaskLAM@SAM"]
     rates = runs.pivot(index="task", columns=["labels", "seed"], values="success_rate").sort_index(axis=1)
     groups = {task: [task] for task in dict.fromkeys([*DMW, *rates.index])}
     groups |= {"mean of the four hard tasks": HARD_TASKS, "mean of all ten": DMW}
@@ -216,22 +177,6 @@ def table(runs: pd.DataFrame) -> str:
             rows.append(row)
     cells = pd.DataFrame(rows)
     return cells[[name for name in ("task", *LABELS, "paper") if name in cells]].fillna("").to_markdown(index=False)
-
-
-def draw_budgets(path: Path, runs: pd.DataFrame) -> None:
-    """Success against labelled episodes, for the tasks and sources that have several budgets."""
-    figure, axis = pictures.plt.subplots(figsize=(5.5, 3.5))
-    for (task, labels), group in runs.groupby(["task", "labels"]):
-        if group.episodes.nunique() > 1:
-            (line,) = axis.plot(100 * group.groupby("episodes").success_rate.mean(), label=f"{task}: {labels}")
-            axis.scatter(group.episodes, 100 * group.success_rate, s=12, color=line.get_color())
-    budgets = sorted(set(runs.episodes))
-    axis.set(xscale="log", xlabel="labelled episodes", ylabel="success (%)", ylim=(-3, 103))
-    axis.set_xticks(budgets, map(str, budgets))
-    axis.minorticks_off()
-    axis.grid(alpha=0.3)
-    axis.legend(title="mean, and each seed")
-    pictures.save(figure, path)
 
 
 def key(row: dict[str, Any]) -> tuple[Any, ...]:
@@ -272,8 +217,6 @@ def main(args: Args) -> None:
     runs = pd.DataFrame(rows.values())
     for episodes, group in runs.groupby("episodes"):
         print(f"\nSuccess in percent from {episodes} labelled episodes, with held-out backgrounds:\n\n{table(group)}")
-    if args.figure:
-        draw_budgets(args.figure, runs[runs.episodes > 0])
 
 
 if __name__ == "__main__":

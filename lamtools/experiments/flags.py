@@ -1,14 +1,13 @@
-"""Gives each script of an experiment the flags that it knows."""
+"""Command lines as flags by field, and the flags that each script of an experiment has."""
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import difflib
 import functools
 import importlib
 import sys
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import get_type_hints
 from unittest import mock
@@ -16,17 +15,37 @@ from unittest import mock
 from common.arguments import field_name
 from common.cli import UserError
 from common.installation import import_file
+from lamtools.experiments.rows import SCRIPTS
 
-METHOD_SCRIPTS = ("lapo.py", "masklam.py", "laom_labels.py", "laof.py", "lapo_slots.py", "linear_lam.py")
-# The built-in rows' scripts, and the files with their `Args`.
-SOURCES = {script: [script] for script in METHOD_SCRIPTS}
-SOURCES["baselines.bc"] = ["baselines/arguments.py"]
-SOURCES["baselines.idm"] = ["baselines/arguments.py", "baselines/idm.py"]
+Flags = dict[str, list[str]]  # the words of each flag, by the field that it sets
 CONTROLS = "trained.controls"
-SOURCES[CONTROLS] = ["trained/controls.py"]
 DATA_SCRIPTS = ("make_dataset.py", "make_masks.py")
 # Their flags that the plan decides: with others, a step would not make what its runs need.
 PLANNED = {"quick", "laptop", "seed", "check", "render", "name", "distill", "student", "import", "show_boxes"}
+
+
+def by_field(words: Sequence[str]) -> Flags:
+    """The last mention of each flag with its values. --opt.lr sets opt, and words before any flag have the field ''."""
+    mentions: Flags = {}
+    name = ""
+    for word in words:
+        if word.startswith("--"):
+            name = field_name(word)
+            mentions[name] = []
+        mentions.setdefault(name, []).append(word)
+    flags: Flags = {}
+    for name, given in mentions.items():
+        flags.setdefault(name.partition(".")[0], []).extend(given)
+    return flags
+
+
+def words_of(flags: Flags) -> list[str]:
+    return [word for words in flags.values() for word in words]
+
+
+def flag_value(flags: Flags, field: str, default: str = "") -> str:
+    words = flags.get(field, [])
+    return default if not words else words[-1] if len(words) > 1 else words[0].partition("=")[2]
 
 
 def flag_names(arguments: type) -> set[str]:
@@ -40,6 +59,12 @@ def flag_names(arguments: type) -> set[str]:
             flags += getattr(option, "aliases", None) or ()
         names |= set(map(field_name, flags))
     return names
+
+
+@functools.cache
+def built_in_flags(script: str) -> set[str]:
+    names = flag_names(importlib.import_module(script.removesuffix(".py")).Args)
+    return names - PLANNED if script in DATA_SCRIPTS else names
 
 
 @functools.cache
@@ -60,77 +85,32 @@ def own_flags(path: Path, source: bytes) -> set[str]:
 
 def declared(script: str) -> set[str]:
     """The fields of a script's `Args` and their aliases, with underscores; none if it has no such dataclass."""
-    if script in (*SOURCES, *DATA_SCRIPTS):
-        names = flag_names(importlib.import_module(script.removesuffix(".py")).Args)
-        return names - PLANNED if script in DATA_SCRIPTS else names
+    if script in (*SCRIPTS.values(), CONTROLS, *DATA_SCRIPTS):
+        return built_in_flags(script)
     path = Path(script).resolve()
     return own_flags(path, path.read_bytes()) if path.is_file() else set()
 
 
-def by_field(words: Sequence[str]) -> dict[str, list[str]]:
-    """A command line's flags with their values, by the field that they set. --opt.lr sets opt."""
-    fields: dict[str, list[str]] = {}
-    name = ""
-    for word in words:
-        if word.startswith("--"):
-            name = field_name(word).partition(".")[0]
-        fields.setdefault(name, []).append(word)
-    return fields
+def distribute(flags: Flags, scripts: Collection[str]) -> dict[str, Flags]:
+    """The flags for each script: a flag goes to the runs that have it, or else to one of DATA_SCRIPTS.
 
-
-def value_of(words: Sequence[str], field: str, default: str) -> str:
-    """The last value that a command line gives a field."""
-    return by_field(words).get(field, [default])[-1].rpartition("=")[2]
-
-
-def data_script(field: str, scripts: Iterable[str]) -> str | None:
-    """The data script that gets a flag. None if a run has it: the --seed of a run is not that of its dataset."""
-    if field in {*PLANNED, "runs_dir"} or any(field in declared(script) for script in scripts):
-        return None
-    for script in DATA_SCRIPTS:
-        with contextlib.suppress(UserError):  # imported datasets need no simulators
-            if field in declared(script):
-                return script
-    return None
-
-
-def check_flags(scripts: Collection[str], words: Sequence[str]) -> None:
-    """UserError for a flag that neither the scripts nor their data steps have. One without `Args` may have any."""
-    if not words or not all(map(declared, scripts)):
-        return
-    known = {name for script in scripts for name in declared(script)}
-    for field, (word, *_) in by_field(words).items():
-        if field and field not in known and not data_script(field, scripts):
-            close = [f"--{name.replace('_', '-')}" for name in difflib.get_close_matches(field, known, 1)]
-            hint = f"; did you mean {close[0]}?" if close else ""
-            raise UserError(f"{word.partition('=')[0]} is no flag of {' or '.join(scripts)}{hint}")
-
-
-def check_single_values(words: Sequence[str], fields: Collection[str], positional: str) -> None:
-    """UserError if a command line gives a second value to one of these fields, as in --seeds 1 2.
-
-    The parser leaves that value over, and the scripts would read it as part of another flag.
+    A script without `Args` gets all flags. UserError for a flag that nothing takes.
     """
-    for place, word in enumerate(words):
-        if word.startswith("--") and field_name(word) in fields:
-            end = place + (1 if "=" in word else 2)
-            if end < len(words) and not words[end].startswith("-") and words[end] != positional:
-                hint = "; --seeds N runs seeds 1 to N" if field_name(word) == "seeds" else ""
-                raise UserError(f"{' '.join(words[place : end + 1])}: this flag takes one value{hint}")
-
-
-def flags_for(script: str, scripts: Iterable[str], words: Sequence[str]) -> tuple[list[str], list[str]]:
-    """The words for `script`, and the flags left out with their values because only others of `scripts` have them.
-
-    A script without `Args` gets all. `script` may also be one of DATA_SCRIPTS.
-    """
-    scripts = list(scripts)
-    kept, left_out = [], []
-    for field, given in by_field(words).items():
-        if script in DATA_SCRIPTS:
-            kept += given if data_script(field, scripts) == script else []
-        elif not field or not declared(script) or field in declared(script):
-            kept += given
-        elif not data_script(field, scripts):
-            left_out.append(given[0].partition("=")[0])
-    return kept, left_out
+    given: dict[str, Flags] = {script: {} for script in (*scripts, *DATA_SCRIPTS)}
+    for field, words in flags.items():
+        flag = words[0].partition("=")[0]
+        takers = [script for script in scripts if field in declared(script)]
+        if not takers and field not in {*PLANNED, "runs_dir"}:
+            takers = next(([script] for script in DATA_SCRIPTS if field in declared(script)), [])
+        takers += [script for script in scripts if not declared(script)]
+        if not takers:
+            close = difflib.get_close_matches(field, set().union(*map(declared, scripts)), 1)
+            hint = f"; did you mean --{close[0].replace('_', '-')}?" if close else ""
+            raise UserError(f"{flag} is no flag of {' or '.join(scripts)}{hint}")
+        for script in takers:
+            given[script][field] = words
+        for script in [] if takers[0] in DATA_SCRIPTS else [script for script in scripts if script not in takers]:
+            if field in ("quick", "laptop", "runs_dir") and script != CONTROLS:
+                raise UserError(f"{flag} is no flag of {script}")
+            print(f"{script} runs without {flag}, which it does not have", file=sys.stderr)
+    return given

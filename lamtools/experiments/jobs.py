@@ -97,10 +97,15 @@ def run_here(commands: dict[str, str], at_once: int, logs: Path) -> int:
         log = logs / f"{name.replace('/', '_')}.log"
         environment = os.environ | usual | {"CUDA_VISIBLE_DEVICES": free.popleft()}
         with open(log, "a+", errors="replace") as file:
+            start = file.tell()
             ended = subprocess.run(["bash", "-c", commands[name]], env=environment, stdout=file, stderr=file)
+            file.seek(start)
+            lines = file.read().splitlines()
         free.append(environment["CUDA_VISIBLE_DEVICES"])
         progress = f" ({next(ended_so_far)} of {len(commands)})" if len(commands) > 1 else ""
-        print(f"{'FAILED' if ended.returncode else 'done'}{progress}: {log}", flush=True)
+        # A failure ends with its cause. A finished run of a script that has changed since only warns.
+        shown = lines[-1:] if ended.returncode else [line for line in lines if line.startswith("warning:")]
+        print("\n    ".join([f"{'FAILED' if ended.returncode else 'done'}{progress}: {log}", *shown]), flush=True)
         return ended.returncode == 0
 
     with ThreadPoolExecutor(at_once) as pool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import textwrap
 import warnings
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -18,26 +18,27 @@ from common import evaluation, pictures
 from common.cli import UserError
 from common.data import Dataset, open_split, ordered
 from common.run import get_device
-from lamtools.experiments.page import Page
-from lamtools.experiments.runs import in_order
 from trained.loading import load_run
+
+Picture = Callable[[str], Path]  # adds a figure of this name to a page, and returns its path
 
 
 def models(runs: pd.DataFrame, data_dir: Path | None) -> Iterator[tuple[str, Any, Any, nn.Module, Dataset]]:
     """The name of each run, its script and arguments, its latent action model, and the held-out split."""
-    for _, run in runs.set_index("method", drop=False).loc[in_order(runs.method)].iterrows():
+    for run in runs.itertuples():
+        folder = Path(run.line["folder"])
         try:
-            module, args, model, _ = load_run(run.folder)
+            module, args, model, _ = load_run(folder, "cpu")
             args.data_dir = data_dir or args.data_dir
             test_set = open_split(args, "test", module.FIELDS)
         except (UserError, OSError) as error:
-            print(f"no pictures of {run.folder}: {error}")
+            print(f"no pictures of {folder}: {error}")
             continue
         test_set.offset = getattr(args, "offset", 1)  # LAPO-Slots compares frames that lie further apart
-        yield textwrap.fill(run.method, 22), module, args, model, test_set
+        yield textwrap.fill(run.label, 22), module, args, model, test_set
 
 
-def umap_plots(page: Page, env: str, runs: pd.DataFrame, data_dir: Path | None) -> None:
+def umap_plots(picture: Picture, env: str, runs: pd.DataFrame, data_dir: Path | None) -> None:
     """Held-out latent actions in two dimensions: a row for each run, a column and colours for each true action."""
     if runs.nmse.isna().all():
         return
@@ -61,8 +62,8 @@ def umap_plots(page: Page, env: str, runs: pd.DataFrame, data_dir: Path | None) 
             axis.set(xticks=[], yticks=[])
             axes[0, dimension].set_title(f"action {dimension}", fontsize=9)
     figure.colorbar(dots, ax=axes, shrink=0.5, aspect=40)
-    figure.suptitle(f"UMAP of latent actions, {env}{page.about}")
-    pictures.save(figure, page.picture(f"umap-{env}"))
+    figure.suptitle(f"UMAP of latent actions, {env}")
+    pictures.save(figure, picture(f"umap-{env}"))
 
 
 def eigen_cam(model: Any, window: Tensor) -> Tensor:
@@ -82,7 +83,7 @@ def eigen_cam(model: Any, window: Tensor) -> Tensor:
 
 
 @torch.inference_mode()
-def strips(page: Page, name: str, runs: pd.DataFrame, data_dir: Path | None) -> None:
+def strips(picture: Picture, name: str, runs: pd.DataFrame, data_dir: Path | None) -> None:
     """Ten consecutive held-out transitions: what the models predict, and where they look."""
     predicted: dict[str, Tensor] = {}
     looks: dict[str, Tensor] = {}
@@ -97,5 +98,5 @@ def strips(page: Page, name: str, runs: pd.DataFrame, data_dir: Path | None) -> 
             colours = pictures.plt.get_cmap("jet")(saliency.numpy())[..., :3]
             looks |= {"o(t)": now, method: (now + torch.from_numpy(colours).movedim(-1, 1) - 0.5) / 2}
     if predicted:
-        pictures.frame_rows(page.picture(f"world-models-{name}"), predicted, title=f"World models, {name}{page.about}")
-        pictures.frame_rows(page.picture(f"eigen-cam-{name}"), looks, title=f"Eigen-CAM, {name}{page.about}")
+        pictures.frame_rows(picture(f"world-models-{name}"), predicted, title=f"World models, {name}")
+        pictures.frame_rows(picture(f"eigen-cam-{name}"), looks, title=f"Eigen-CAM, {name}")

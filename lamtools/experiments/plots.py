@@ -1,114 +1,75 @@
-"""Plots of metrics: sweeps, learning curves and ablations."""
+"""Figures of metrics, drawn from the values of tables.py. Error bars are 95% intervals over seeds."""
 
 from __future__ import annotations
 
-from pathlib import Path
+import textwrap
 from typing import Any
 
 import numpy as np
 import pandas as pd
 
-from common import pictures
-from lamtools.experiments.averages import over_seeds, paper_numbers, with_suites
-from lamtools.experiments.page import Page
-from lamtools.experiments.paper import SUITES
-from lamtools.experiments.runs import METRICS, in_order, with_labels
+from common.pictures import plt
+from lamtools.experiments.tables import METRICS, statistics
 
 
-def panels(stats: pd.DataFrame, height: float, **options: Any) -> tuple[Any, list[tuple[Any, pd.DataFrame]]]:
-    """A figure with a plot for the mean of each suite and for each task, and the numbers of each."""
-    groups = [part for _, part in stats.groupby("env", observed=True)]
-    columns = min(4, len(groups))
-    rows = -(-len(groups) // columns)
-    size = 3.6 * columns + 1, height * rows + 0.8
-    figure, axes = pictures.plt.subplots(rows, columns, figsize=size, squeeze=False, layout="constrained", **options)
-    for axis in axes.flat[len(groups) :]:
+def panels(count: int, columns: int, width: float, height: float, title: str, **options: Any) -> tuple[Any, list[Any]]:
+    """A figure under a title, and so many axes of about this size."""
+    rows = -(-count // columns)
+    size = max(width * columns + 1.6, 5), height * rows + 0.8
+    figure, axes = plt.subplots(rows, columns, figsize=size, squeeze=False, layout="constrained", **options)
+    figure.suptitle(textwrap.fill(title, int(14 * size[0])), fontsize=8)
+    for axis in axes.flat[count:]:
         axis.set_visible(False)
-    for axis, part in zip(axes.flat, groups):
-        seeds = "-".join(map(str, sorted({part["count"].min(), part["count"].max()})))
-        tasks = f"{part.tasks.max()} tasks, " if part.tasks.max() > 1 else ""
-        axis.set_title(f"{part.env.iloc[0]} ({tasks}seeds: {seeds})", fontsize=9)
-        axis.grid(alpha=0.3)
-    return figure, list(zip(axes.flat, groups))
+    return figure, list(axes.flat[:count])
 
 
-def line_plots(page: Page, name: str, runs: pd.DataFrame, varied: str, metric: str, level: pd.DataFrame) -> None:
-    """A metric over what is varied, a line for each method, and its table.
+def bars(values: pd.DataFrame, title: str) -> Any:
+    """A panel for each metric and task, with a bar for each row's mean and a dot for each seed."""
+    stats = statistics(values)
+    labels, tasks, metrics = (list(stats.sort_values(name)[name].unique()) for name in ("label", "task", "metric"))
+    pairs = [(metric, task) for metric in metrics for task in tasks]
+    columns = min(len(tasks), 4) if len(tasks) > 1 else len(metrics)
+    figure, axes = panels(len(pairs), columns, 2.5, 0.32 * len(labels) + 0.7, title, sharey=True)
+    for axis, (metric, task) in zip(axes, pairs):
+        for row in stats[(stats.metric == metric) & (stats.task == task)].itertuples():
+            place = labels.index(row.label)
+            axis.barh(place, row.mean, xerr=row.ci95, color=f"C{place}", alpha=0.75, error_kw={"linewidth": 1})
+            seeds = values.value[(values.metric == metric) & (values.task == task) & (values.label == row.label)]
+            heights = place + np.linspace(-0.4, 0.4, len(seeds) + 2)[1:-1]  # so that equal seeds do not hide each other
+            axis.plot(seeds, heights, "o", markersize=3, color="black", markerfacecolor="white")
+        axis.set_title(task, fontsize=10)
+        axis.set(xlabel=METRICS[metric][0], ylim=(len(labels) - 0.5, -0.5))
+        largest = values.value[values.metric == metric].max()
+        axis.set_xlim(0, 1.25 * largest if largest > 0 else 1)  # the interval of two seeds would dwarf the bars
+        axis.set_yticks(range(len(labels)), [textwrap.fill(label, 34) for label in labels], fontsize=8)
+        axis.spines[["top", "right"]].set_visible(False)
+    return figure
 
-    level: runs that do not vary it, which become dashed lines.
-    """
-    title, by = f"{METRICS[metric]} against {varied}", ["method", varied]
-    stats = with_suites(over_seeds(with_labels(runs, varied).astype({metric: float}), metric, by), by)
-    # Means over the same tasks, and lines with two points or more.
-    stats = stats[stats.tasks == stats.groupby("env", observed=True).tasks.transform("max")]
-    stats = stats[stats.groupby(["env", "method"], observed=True)[varied].transform("nunique") > 1]
-    if stats.empty:
-        print(f"{title}: no runs, which reproduce.py makes")
-        return
-    levels = with_suites(over_seeds(level[level.env.isin(stats.env)], metric, ["method"]), ["method"])
-    names = in_order([*stats.method, *levels.method])
-    figure, drawn = panels(stats, height=2.6)
-    for axis, part in drawn:
-        for method, line in part.groupby("method", observed=True):
-            colour = f"C{names.index(method)}"
-            axis.errorbar(line[varied], line["mean"], line["std"], color=colour, label=method, marker="o", ms=4)
-        for _, line in levels[levels.env == part.env.iloc[0]].iterrows():
-            axis.axhline(line["mean"], ls="--", color=f"C{names.index(line.method)}", label=line.method)
-        values = np.unique(part[varied])
-        if len(values) < 9:
-            axis.set_xscale("log" if values[0] > 0 and values[-1] >= 8 * values[0] else "linear")
-            axis.set_xticks(values, [f"{value:,g}" for value in values])
+
+def lines(values: pd.DataFrame, varied: str, title: str, levels: pd.DataFrame) -> Any:
+    """A panel for each task, with a line for each row's metric over x. The rows of `levels` become dashed lines."""
+    stats, levels = statistics(values), statistics(levels)
+    labels = list(dict.fromkeys([*stats.label, *levels.label]))
+    tasks = stats.groupby("task", observed=True)
+    figure, axes = panels(tasks.ngroups, min(tasks.ngroups, 4), 3.4, 2.8 + 0.1 * len(labels), title)
+    handles = {}
+    for axis, (task, part) in zip(axes, tasks):
+        for label, line in part.groupby("label", observed=True):
+            color = f"C{labels.index(label)}"
+            handles[label] = axis.errorbar(
+                line.x, line["mean"], line.ci95, color=color, marker="o", ms=4, elinewidth=0.7
+            )
+        for level in levels[levels.task == task].itertuples():
+            handles[level.label] = axis.axhline(level.mean, linestyle="--", color=f"C{labels.index(level.label)}")
+        ticks = np.unique(part.x)
+        if len(ticks) < 9:
+            axis.set_xscale("log" if ticks[0] > 0 and ticks[-1] >= 8 * ticks[0] else "linear")
+            axis.set_xticks(ticks, [f"{tick:,.10g}" for tick in ticks], fontsize=7)
             axis.minorticks_off()
-        axis.tick_params(axis="x", labelsize=7)
-        axis.set_xlabel(varied)
-    figure.supylabel(METRICS[metric], fontsize=10)
-    handles = {text: handle for axis in figure.axes for handle, text in zip(*axis.get_legend_handles_labels())}
-    figure.legend([handles[method] for method in names], names, loc="outside lower center", ncols=4, fontsize=8)
-    if stats[varied].nunique() < 9:
-        page.table(name, title, stats.assign(method=stats.env.astype(str) + ": " + stats.method), varied)
-    figure.suptitle(title + page.about)
-    pictures.save(figure, page.picture(name))
-
-
-def ablation_bars(page: Page, runs: pd.DataFrame) -> None:
-    """NMSE of MaskLAM without each of its parts, and of own scripts."""
-    stats = with_suites(over_seeds(runs, "nmse", ["method"]), ["method"])
-    names = in_order(stats.method)[::-1]  # the first bar is the lowest
-    if len(names) < 2:
-        print("Ablations: no runs, which reproduce.py makes")
-        return
-    figure, drawn = panels(stats, height=0.25 * len(names) + 0.4, sharey=True)
-    for axis, part in drawn:
-        axis.barh([names.index(method) for method in part.method], part["mean"], xerr=part["std"])
-        axis.set_yticks(range(len(names)), names, fontsize=8)
-    page.table("ablations", "NMSE of ablations", stats)
-    figure.suptitle("NMSE of ablations" + page.about)
-    pictures.save(figure, page.picture("ablations"))
-
-
-def against_paper(runs: pd.DataFrame, path: Path) -> bool:
-    """Draws our NMSE under distractors over the paper's, a point for each method and task; False if there is none."""
-    ours = over_seeds(runs[runs.render == "distractors"], "nmse", ["method"])
-    ours["named"] = [f"{method.removesuffix('-distilled')}, paper" for method in ours.method]
-    paper = paper_numbers("nmse", ours).rename(columns={"method": "named"})
-    points = ours.merge(paper, on=["named", "render", "suite", "env"], suffixes=("", " paper"))
-    if points.empty:
-        return False
-    figure, axes = pictures.plt.subplots(1, len(SUITES), figsize=(9, 4.6), layout="constrained")
-    for axis, suite, title in zip(axes, SUITES, ("Control Suite", "Meta-World")):
-        of_suite = points[points.suite == suite]
-        for color, method in enumerate(in_order(points.method)):
-            own = of_suite[of_suite.method == method]
-            axis.scatter(own["mean paper"], own["mean"], color=f"C{color}", marker="osD^vP"[color % 6], label=method)
-        both = (points if of_suite.empty else of_suite)[["mean", "mean paper"]].to_numpy()
-        limits = both.min() / 1.4, both.max() * 1.4
-        axis.plot(limits, limits, color="gray", linewidth=1, label="equal")
-        axis.set(xscale="log", yscale="log", xlim=limits, ylim=limits, aspect="equal", title=title)
-        axis.set(xlabel="the paper's NMSE", ylabel="our NMSE")
-        for ticks in (axis.xaxis, axis.yaxis):
-            ticks.set_major_locator(pictures.plt.LogLocator(subs=(1, 3) if limits[1] > 50 * limits[0] else (1, 2, 5)))
-            ticks.set_major_formatter("{x:g}")
-            ticks.set_minor_formatter("")
-    figure.legend(*axes[0].get_legend_handles_labels(), loc="outside lower center", ncols=4, frameon=False)
-    pictures.save(figure, path)
-    return True
+        axis.set_title(task, fontsize=10)
+        axis.set(xlabel=varied, ylabel=METRICS[stats.metric.iloc[0]][0])
+        axis.grid(alpha=0.3)
+    names = [textwrap.fill(label, 40) for label in handles]
+    columns = min(tasks.ngroups, 4) + all(len(name) < 25 for name in names)
+    figure.legend(handles.values(), names, loc="outside lower center", ncols=columns, fontsize=8, frameon=False)
+    return figure

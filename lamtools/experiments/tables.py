@@ -1,71 +1,196 @@
-"""The score tables, and the short comparison of runs."""
+"""One pivot from runs to tables, and their forms as Markdown and LaTeX."""
 
 from __future__ import annotations
 
-from pathlib import Path
+import re
+from collections.abc import Callable, Sequence
+from typing import Any
 
+import numpy as np
 import pandas as pd
 
-from lamtools.experiments.averages import over_seeds, paper_numbers, with_suites
-from lamtools.experiments.page import Page, escape_markdown, escape_table
-from lamtools.experiments.runs import METRICS, read_run, with_distinct_notes, with_labels, without_shared
+from common.intervals import mean_interval
+from lamtools.experiments.paper import SUITES
 
-LEGEND = """Mean ± standard deviation over seeds. NMSE: error of a linear map from latent actions to true ones (1: the
-mean action's); untrained: before training. Score: return, on Meta-World success rate, relative to an expert's.
-Background and agent share: how far (squared) a latent action moves when only that is exchanged; 1: as far as with both.
-Without future: the model saw no frame after t. BC: behavior cloning. IDM: a supervised inverse dynamics model, then BC.
-"""
-
-
-def score_tables(page: Page, runs: pd.DataFrame) -> None:
-    """The paper's main table, which averages over tasks, and one with all tasks for each metric, suite and render."""
-    averages = []
-    for metric, title in METRICS.items():
-        tasks = [over_seeds(runs, metric, ["method"])]
-        controls = {f"{metric} untrained": ", untrained", f"{metric}_without_future": ", without future"}
-        for column, suffix in controls.items():
-            if column in runs:
-                control = over_seeds(runs, column, ["method"])
-                tasks.append(control.assign(method=control.method + suffix))
-        if metric in ("nmse", "normalised_paper"):
-            tasks.append(paper_numbers(metric, tasks[0]))
-        for (suite, render), part in pd.concat(tasks).groupby(["suite", "render"]):
-            name, stats = f"{suite}, {render}: {title}", with_suites(part, ["method"])
-            page.table(f"{metric}-{suite}-{render}".lower(), name, stats)
-            averages.append(stats[stats.tasks > 1].assign(column=name))
-    if any(map(len, averages)):
-        page.table("main-table", "Averages over tasks", pd.concat(averages), "column")
-        page.sections.insert(0, page.sections.pop())
-
-
-def probe_warnings(runs: pd.DataFrame) -> list[str]:
-    """A line of Markdown for each run whose training or probe is in doubt, and for each metric that says nothing."""
-    lines = [f"{run.folder}: {run.warning}" for run in runs.dropna(subset="warning").itertuples()]
-    lines += [f"{run.folder}: {warning}" for run in runs.itertuples() for warning in run.dead]
-    for column in runs.columns[runs.columns.str.endswith("_reason")]:
-        for folder, reason in runs.set_index("folder")[column].dropna().items():
-            lines.append(f"{folder}: {column.removesuffix('_reason')} was not measured: {reason}")
-    with_gt = runs[(runs.mask_source == "gt") & runs.background_share.notna()]
-    by_construction = "with ground-truth masks sees no background: its background share is 0 by construction"
-    if (with_gt.script == "linear_lam").any():
-        lines.append(f"LinearLAM {by_construction}")
-    if any("input-mask" in settings for settings in with_gt.settings):
-        lines.append(f"Input masking {by_construction}")
-    return [*map(escape_markdown, lines)]
+METRICS = {  # the title and the decimals
+    "nmse": ("NMSE", 3),
+    "ridge_nmse": ("ridge NMSE", 3),
+    "untrained": ("untrained NMSE", 3),
+    "nmse_without_future": ("NMSE without future", 3),
+    "background_share": ("background share", 2),
+    "agent_share": ("agent share", 2),
+    "counterfactual_k1": ("NMSE on branches, k = 1", 2),
+    "counterfactual_k4": ("NMSE on branches, k = 4", 2),
+    "counterfactual_without_future": ("NMSE on branches without future", 2),
+    "action_nmse": ("actions' NMSE", 3),
+    "score": ("score", 2),
+    "normalised_data": ("score relative to the data's expert", 2),
+    "return": ("return", 0),
+    "success_rate": ("success rate", 2),
+    "open_loop": ("open-loop NMSE", 3),
+    "open_loop_previous_action": ("repeating the previous action", 3),
+    "core_minutes": ("core-minutes", 1),
+}
+HEADLINE = ("nmse", "counterfactual_k4", "action_nmse", "score", "return", "success_rate", "open_loop")
+LEGEND = """Each cell is a mean over seeds, with ± for its 95% interval and the paper's value in parentheses. NMSE is
+the error of a linear probe from z to the action (0 is perfect, 1 is chance). The score is the return relative to the
+paper's expert, or on Meta-World the success rate. docs/metrics.md explains the others."""
+LATEX_ESCAPES = {
+    **{character: "\\" + character for character in "&%$#_{}"},
+    **{character: "{" + character + "}" for character in "[]*"},  # the \\ of the previous row would consume them
+    "\\": r"\textbackslash{}",
+    "~": r"\textasciitilde{}",
+    "^": r"\textasciicircum{}",
+    "<": r"\textless{}",
+    ">": r"\textgreater{}",
+    "|": r"\textbar{}",
+    "±": r"$\pm$",
+}
 
 
-def compare(folders: list[Path]) -> str:
-    """A short table of runs."""
-    columns = ["method", "env", "seed", "nmse", "nmse untrained", "nmse without future"]
-    columns += ["background_share", "agent_share", "return", "return 95% CI", "success_rate", "success_rate 95% CI"]
-    columns += ["normalised_paper", "open_loop", "open_loop_previous_action"]
-    runs, about = without_shared(with_distinct_notes(pd.DataFrame([read_run(folder) for folder in folders])))
-    footnotes = probe_warnings(runs)
-    runs = runs.rename(columns={"nmse_without_future": "nmse without future"})
-    for metric in ("return", "success_rate"):
-        if f"{metric}_ci95" in runs:
-            runs[f"{metric} 95% CI"] = runs[f"{metric}_ci95"].dropna().map(lambda ci: f"{ci[0]:.2f} to {ci[1]:.2f}")
-    runs = with_labels(runs).reindex(columns=columns).dropna(axis="columns", how="all").rename(columns=METRICS)
-    runs = escape_table(runs, escape_markdown).astype(object).where(runs.notna(), None)
-    table = runs.to_markdown(index=False, floatfmt=".3f", missingval="-")
-    return "\n\n".join([f"Runs{escape_markdown(about)}:", table, *footnotes])
+def suite_means(values: pd.DataFrame) -> pd.DataFrame:
+    """Each suite's mean as a further task, for the rows that have all of its tasks in `values`.
+
+    The mean has a value for each seed if all tasks have the same seeds, and else only one, which gives no interval.
+    """
+    means = []
+    for suite, envs in SUITES.items():
+        of_suite = values[values.env.isin(envs)]
+        tasks = of_suite.groupby("render").env.nunique()
+        keys = [name for name in ("label", "metric", "render", "x") if name in values]
+        for key, part in of_suite.groupby(keys, sort=False):
+            count = tasks[part.render.iloc[0]]
+            if part.env.nunique() == count > 1:
+                by_seed = part.pivot_table("value", "seed", "env")
+                seeds = by_seed.mean(axis="columns") if by_seed.notna().all(axis=None) else {0: by_seed.mean().mean()}
+                env = suite if count == len(envs) else f"{suite}, {count} of {len(envs)} tasks"
+                shared = dict(zip(keys, key), env=env, paper=part.groupby("env").paper.first().mean(skipna=False))
+                means += [shared | {"seed": seed, "value": value} for seed, value in seeds.items()]
+    return pd.DataFrame(means)
+
+
+def values_of(runs: pd.DataFrame, metrics: Sequence[str], with_means: bool = False) -> pd.DataFrame:
+    """A line for each run and metric that it has. `label`, `task` and `metric` sort in the order of a table."""
+    parts = []
+    for metric in metrics:
+        names = {metric: "value", f"paper_{metric}": "paper", f"{metric}_ci95": "episodes"}
+        keys = [name for name in ("label", "env", "render", "seed", "x") if name in runs]
+        part = runs.reindex(columns=[*keys, *names]).rename(columns=names).assign(metric=metric)
+        parts.append(part.astype({"value": float, "paper": float, "episodes": object}))
+    values = pd.concat(parts, ignore_index=True).dropna(subset="value")
+    if with_means and len(means := suite_means(values)):
+        values = pd.concat([values, means.dropna(axis="columns", how="all")], ignore_index=True)
+    envs = sorted(set(values.env))
+    order = [
+        env for suite, tasks in SUITES.items() for env in (*tasks, *(each for each in envs if each.startswith(suite)))
+    ]
+    tasks = [env + suffix for suffix in ("", ", clean") for env in dict.fromkeys([*order, *envs])]
+    return values.assign(
+        task=pd.Categorical(values.env.where(values.render != "clean", values.env + ", clean"), tasks),
+        label=pd.Categorical(values.label, runs.label.unique()),
+        metric=pd.Categorical(values.metric, metrics),
+    )
+
+
+def is_in_a_mean(values: pd.DataFrame) -> pd.Series:
+    """Whether each value's task is part of a suite's mean, which a short table shows in its place."""
+    averaged = [env for suite, envs in SUITES.items() if values.env.str.startswith(suite).any() for env in envs]
+    return values.env.isin(averaged)
+
+
+def margin(seeds: pd.Series) -> float:
+    """Half the width of the 95% interval of the mean. A single seed has none."""
+    interval = mean_interval(seeds.tolist())
+    return interval[1] - seeds.mean() if interval else np.nan
+
+
+def statistics(values: pd.DataFrame) -> pd.DataFrame:
+    """The mean over seeds of each row, task and metric, with its interval and the paper's value."""
+    groups = values.groupby([name for name in ("label", "task", "metric", "x") if name in values], observed=True)
+    columns = {"mean": ("value", "mean"), "ci95": ("value", margin), "seeds": ("value", "size")}
+    return groups.agg(**columns, paper=("paper", "first"), episodes=("episodes", "first")).reset_index()
+
+
+def cell(stats: Any, usual_seeds: int, intervals: Sequence[str], with_paper: bool) -> str:
+    digits = METRICS[stats.metric][1]
+    text = f"{stats.mean:.{digits}f}"
+    if stats.metric in intervals and stats.seeds > 1:
+        text += f" ± {stats.ci95:.{digits}f}" + (f" over {stats.seeds} seeds" if stats.seeds != usual_seeds else "")
+    elif stats.metric in intervals and isinstance(stats.episodes, list):
+        text += f" ({stats.episodes[0]:.{digits}f} to {stats.episodes[1]:.{digits}f} over episodes)"
+    return text + (f" ({stats.paper:.{digits}f})" if with_paper and pd.notna(stats.paper) else "")
+
+
+def pivot(
+    values: pd.DataFrame,
+    index: Sequence[str],
+    columns: Sequence[str],
+    intervals: Sequence[str] = tuple(METRICS),
+    with_paper: bool = True,
+) -> pd.DataFrame:
+    """A table of text whose axes are some of label, task, metric and x. `intervals` are the metrics with a ±."""
+    stats = statistics(values)
+    stats["cell"] = [cell(each, stats.seeds.max(), intervals, with_paper) for each in stats.itertuples()]
+    titles = stats.assign(metric=[METRICS[metric][0] for metric in stats.metric])
+    if "x" in stats:
+        titles["x"] = stats.x.map("{:,g}".format)
+    order = {}
+    for axis, keys in {"row": list(index), "column": list(columns)}.items():
+        stats[axis] = titles[keys].astype(str).agg(": ".join, axis="columns")
+        order[axis] = stats.sort_values(keys)[axis].unique()
+    table = stats.pivot(index="row", columns="column", values="cell").loc[order["row"], order["column"]].fillna("")
+    return table.rename_axis(index="task" if index[0] == "task" else "method", columns=None).reset_index()
+
+
+def escape_markdown(text: str) -> str:
+    """Text that Markdown shows literally, also in a table. An underscore inside a word needs no escape."""
+    return re.sub(r"[\\`*\[\]<>|&$~]|(?<![^\W_])_|_(?![^\W_])", r"\\\g<0>", text)
+
+
+def escape_latex(text: str) -> str:
+    """Text that LaTeX shows literally. pandas leaves out captions, and < > |, which print as other characters."""
+    return text.translate(str.maketrans(LATEX_ESCAPES)).replace("--", "-{}-")
+
+
+def escaped(table: pd.DataFrame, escape: Callable[[str], str]) -> pd.DataFrame:
+    return table.map(escape).rename(columns=escape)
+
+
+def markdown(table: pd.DataFrame) -> str:
+    return escaped(table, escape_markdown).to_markdown(index=False, disable_numparse=True)
+
+
+def latex(table: pd.DataFrame, caption: str) -> str:
+    """A table environment, which needs the booktabs package."""
+    layout = "l" + "c" * (len(table.columns) - 1)
+    text = escaped(table, escape_latex).to_latex(index=False, caption=escape_latex(caption), column_format=layout)
+    return text.replace("\\begin{table}\n", "\\begin{table}\n\\centering\n", 1)
+
+
+def footnotes(runs: pd.DataFrame) -> list[str]:
+    """Markdown on each run whose training or probe is in doubt, on metrics that say nothing, and on numbered notes."""
+    lines = []
+    for run in runs.to_dict("records"):
+        if folder := run["line"].get("folder"):
+            warnings = [run.get("warning"), *run["line"].get("dead", {}).values()]
+            reasons = {name.removesuffix("_reason"): run[name] for name in run if name.endswith("_reason")}
+            warnings += [f"{name} was not measured: {why}" for name, why in reasons.items() if isinstance(why, str)]
+            warnings += [f"it has {note}" for note in run["notes"] if re.fullmatch(r"(code|dataset|masks) \d+", note)]
+            lines += [f"{folder}: {warning}" for warning in warnings if isinstance(warning, str)]
+        if run["masks"] == "GT" and (run["method"] == "LinearLAM" or "--input-mask" in run["flags"]):
+            lines.append(f"{run['label']} sees no background, so its background share is 0 by construction")
+    return [escape_markdown(line) for line in dict.fromkeys(lines)]
+
+
+def summary(runs: pd.DataFrame, caption: str) -> str:
+    """A table in Markdown for each task, with each row's metrics, controls and cost."""
+    parts = []
+    values = values_of(runs, [metric for metric in METRICS if metric != "normalised_data"])
+    for task, part in values.groupby("task", observed=True):
+        if part.metric.eq("success_rate").any():  # episodes end on success, so a better policy can have a lower return
+            is_the_score = part.metric.eq("score")
+            part = part[~part.metric.isin(["return", "success_rate"] if is_the_score.any() else ["return"])]
+        table = pivot(part, ["label"], ["metric"], HEADLINE)
+        table.insert(1, "seeds", [str(part.seed[part.label == label].nunique()) for label in table.method])
+        parts += [escape_markdown(f"{task} ({caption}):" if caption else f"{task}:"), markdown(table)]
+    return "\n\n".join([*parts, *footnotes(runs)])

@@ -13,7 +13,6 @@ from tiny_runs import BASELINES, run
 
 import linear_lam
 import masklam
-import reproduce
 from baselines import bc, idm, skeleton, supervised
 from common.cli import UserError, write_json
 from common.data import Dataset
@@ -161,14 +160,6 @@ def test_mistakes_show_before_training(data_dir, tmp_path):
     write_json(meta, json.loads(meta.read_text()) | {"action_dim": 0})
     with pytest.raises(UserError, match="train has no actions"):
         run("baselines.bc", tmp_path, "--env", "planted")
-
-
-def test_rows_of_reproduce():
-    commands = reproduce.run_commands(reproduce.Args("clean", ["push"], ["BC", "IDM"], seeds=1), [])
-    expected = [
-        f"python -m {script} --env push --seed 1 --no-distractors --data-dir data/paper" for script in BASELINES
-    ]
-    assert [*commands["push"].values()] == expected
 
 
 @pytest.mark.parametrize("mask", ["--input-mask", "--no-input-mask"])

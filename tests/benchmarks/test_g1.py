@@ -14,6 +14,7 @@ import label_actions
 from benchmarks import g1, g1_edits, laptop_idm
 from common import media
 from common.cli import read_json, write_json
+from lamtools.experiments.records import read_record
 
 
 @pytest.mark.slow
@@ -45,8 +46,7 @@ def test_the_manuals_figures_are_the_records(method):
     probed = [cell([run["trained_columns"][target] for run in runs]) for target in ("action", "4-step change")]
     decoded = [cell([run["decoded"]["z"][count] for run in runs]) for count in ("1", "3", "10")]
     assert " | ".join([method, *probed]) in page and " | ".join([f"{method}'s z", *decoded]) in page
-    assert probed[0][:4] in (ROOT / "README.md").read_text()
-    runs = read_json(ROOT / "benchmarks/results/g1_screen_cpu.json")["runs"]
+    runs = read_record(ROOT / "benchmarks/results/g1_screen.jsonl")
     errors = [run["trained_columns"] for run in runs if f"{method.lower()}.py" in run["command"]]
     composited = [cell([each[target] for each in errors]) for target in ("action", "4-step change")]
     assert len(errors) == 3 and " | ".join([method, *composited]) in page

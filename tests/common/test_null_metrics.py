@@ -8,14 +8,12 @@ import torch
 import tyro
 from import_inputs import FRAMES, run
 from tiny_runs import TINY
+from written_runs import compare
 
 import lapo
-import make_figures
 from common import evaluation
 from common.data import Dataset
 from common.run import without_nan
-from lamtools.experiments.runs import read_runs
-from lamtools.experiments.summary import summary
 
 CPU = torch.device("cpu")
 
@@ -56,5 +54,4 @@ def test_a_run_on_pairs_with_constant_actions(tmp_path, real_figures, capsys):
     json.dumps([result["untrained"], result["trained"], result["policy-4"]], allow_nan=False)
     assert [result["trained"]["nmse"], result["trained"]["nmse_without_future"]] == [None, None]
     assert result["policy-4"]["open_loop"] is None
-    for report in (make_figures.compare([folder]), summary(read_runs(tmp_path / "runs"))):
-        assert "was not measured: the actions of the test split do not vary" in report
+    assert "was not measured: the actions of the test split do not vary" in compare([folder])

@@ -16,10 +16,8 @@ from preset_runs import METHODS
 
 import make_dataset
 import masklam
-from benchmarks.records import FORMER_LAM, UNTUNED, with_former_preset
 from common import evaluation, training
 from common.cli import UserError, read_json, write_json
-from laptop_recipe import flags
 
 ENVS = ("cheetah-run", "walker-run", "push")
 CHEETAH = read_json(ROOT / "pretrained/masklam-cheetah/args.json")  # of the recorded `make cheetah`
@@ -68,16 +66,6 @@ def test_a_programs_value_in_a_table_overrules_the_revision():
 def test_a_released_copy_keeps_its_defaults(script, released):
     args = released(script)["defaults"]("cheetah-run", False, True)
     assert (args.latent_dim, args.num_labels, args.decoder_updates) == (1024, (20_000,), 8000)
-
-
-@pytest.mark.parametrize("env", [*ENVS, "robot"])
-@pytest.mark.parametrize("script", ["lapo", "masklam"])
-def test_the_flags_of_the_former_preset_give_it(script, env, released):
-    _, *words = with_former_preset(f"{script}.py --laptop", env).split()
-    former = replace(released(script)["defaults"](env, False, True), compile=False)
-    added = vars(flags.PolicyFlags()) | vars(flags.ControlFlags()) | {"lam_weight_decay": None}
-    assert vars(parsed(importlib.import_module(script), env, words)) == vars(former) | added
-    assert all(each in (ROOT / "docs/upgrading.md").read_text() for each in (FORMER_LAM | UNTUNED).values())
 
 
 def test_the_manuals_flags_give_the_preset_of_0_40_0(tmp_path):

@@ -12,12 +12,13 @@ from checkout import ROOT
 
 import lapo
 from baselines import bc, idm
-from benchmarks.records import untuned
-from common.cli import read_json
-from lamtools.experiments import protocol
+from lamtools.experiments import benchmark
+from lamtools.experiments.paper import suite_of
+from lamtools.experiments.records import read_record
+from lamtools.experiments.rows import SCRIPTS
 from laptop_recipe import flags
 
-TUNING = ROOT / "benchmarks/results/tuning_cpu.json"
+TUNING = ROOT / "benchmarks/results/tuning.jsonl"
 SUITES = {"walker-run": "hopper-hop", "push": "pick-place"}  # the grid's task, and another of its suite
 
 
@@ -39,20 +40,20 @@ def command_args(command, monkeypatch):
 
 
 @pytest.mark.parametrize(("tuned_on", "env"), SUITES.items())
-@pytest.mark.parametrize("row", protocol.TUNED)
+@pytest.mark.parametrize("row", benchmark.TUNED)
 def test_the_preset_is_the_best_point_of_a_grid_that_went_beyond_its_edge(row, tuned_on, env):
-    errors = protocol.grid_errors(row, tuned_on)
-    assert len(errors) == 5 and errors.keys() == set(protocol.points(errors))
+    errors = benchmark.grid_errors(row, suite_of(tuned_on))
+    assert len(errors) == 5 and errors.keys() == set(benchmark.points(errors))
     if (row, tuned_on) == ("LAPO", "push"):  # near chance in the grid, so its two best points ran on synthetic clips
-        runs = {run["command"].partition("--variant ")[2].split()[0]: run for run in read_json(TUNING)["runs"]}
+        runs = {run["command"].partition("--variant ")[2].split()[0]: run for run in read_record(TUNING)}
         best = sorted(errors, key=errors.get)[:2]
         errors = {(lr, decay): runs[f"{lr}_{decay}"]["decoder-2000"]["nmse"] for lr, decay in best}
-    args = importlib.import_module(protocol.ROWS[row].removesuffix(".py")).defaults(env, False, True)
+    args = importlib.import_module(SCRIPTS[row].removesuffix(".py")).defaults(env, False, True)
     lr, decay = min(errors, key=errors.get)
     if row == "LAPO-Slots":  # the decoded actions chose its learning rate, see the manual
         lr = 3e-4
     if (row, tuned_on) == ("LAOM-Labels", "walker-run"):  # with the preset's labels, another point of the grid wins
-        lr, decay = protocol.GRID[2]
+        lr, decay = benchmark.GRID[2]
     assert (args.lam_lr, args.lam_weight_decay) == (lr, decay)
     assert args.weight_decay == bc.defaults(env, False, True).weight_decay  # all policies train alike
 
@@ -60,13 +61,13 @@ def test_the_preset_is_the_best_point_of_a_grid_that_went_beyond_its_edge(row, t
 @pytest.mark.parametrize(("tuned_on", "env"), SUITES.items())
 def test_the_supervised_idm_has_the_best_point_of_the_same_grid_and_the_best_shift(tuned_on, env, monkeypatch):
     errors, shifts = {}, {}
-    for run in read_json(ROOT / "benchmarks/results/idm_grid_cpu.json")["runs"]:
+    for run in read_record(ROOT / "benchmarks/results/idm_grid.jsonl"):
         args = command_args(run["command"].replace("-m baselines.idm", "baselines/idm.py"), monkeypatch)
         if args.env == tuned_on and "--idm-shift" in run["command"]:
             shifts[args.idm_shift] = run[f"idm-{args.num_labels[0]}"]["nmse"]
         elif args.env == tuned_on:
             errors[args.idm_lr, args.idm_weight_decay] = run[f"idm-{args.num_labels[0]}"]["nmse"]
-    assert len(errors) == 5 and errors.keys() == set(protocol.points(errors))
+    assert len(errors) == 5 and errors.keys() == set(benchmark.points(errors))
     preset = idm.defaults(env, False, True)
     assert (preset.idm_lr, preset.idm_weight_decay) == min(errors, key=errors.get)
     shifts[0] = min(errors.values())
@@ -81,10 +82,11 @@ def test_a_given_weight_decay_reaches_the_supervised_idm(monkeypatch):
 
 @pytest.mark.parametrize("env", ["cheetah-run", "push"])
 def test_lapo_has_the_networks_whose_decoded_actions_were_best(env, monkeypatch):
-    runs = read_json(TUNING)["runs"]
+    runs = read_record(TUNING)
     runs = [run for run in runs if run["data"]["env"] == env and "--lam-lr" not in run["command"]]
     best = min(runs, key=lambda run: run.get("decoder-4000", run.get("decoder-2000"))["nmse"])
-    found = command_args(untuned(best["command"].removeprefix("python ")), monkeypatch)
+    searched_from = "lapo.py --warp --max-offset 4"  # the networks that the recorded flags changed
+    found = command_args(best["command"].replace("python lapo.py", searched_from), monkeypatch)
     preset = command_args(f"lapo.py --env {env} --laptop", monkeypatch)
     for name in ("warp", "frame_codes", "predict_later", "max_offset", "lam_updates"):
         assert getattr(preset, name) == getattr(found, name)

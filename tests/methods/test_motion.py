@@ -6,19 +6,16 @@ from dataclasses import replace
 import numpy as np
 import planted
 import pytest
-import shortcuts
 import tiny_runs
 import torch
 import torch.nn.functional as F
-from checkout import ROOT
 from tiny_runs import DECODE_FIRST, MOTION
 
 import export_latents
 import label_actions
 import masklam
-from benchmarks import nmse
 from common import evaluation
-from common.cli import UserError, read_json
+from common.cli import UserError
 from common.data import Dataset
 from common.masks import resize
 from lamtools.experiments.model_figures import eigen_cam
@@ -155,19 +152,3 @@ def test_the_curve_of_a_wide_z_is_not_drowned_by_its_dimensions(data_dir):
         return F.pad(batch["action"], (0, 1000)) + 0.1 * torch.randn(len(batch["action"]), 1002) * torch.arange(1002)
 
     assert evaluation.interim_probe(encode, *splits, ["action"], torch.device("cpu"), 300)["nmse"] < 0.1
-
-
-@pytest.mark.slow
-def test_the_benchmark_from_rendering_to_its_record(tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(ROOT)
-    shortcuts.run_scripts_here(monkeypatch)
-    monkeypatch.setattr(nmse, "ThreadPoolExecutor", shortcuts.local_pool)  # an OpenGL context belongs to its thread
-    sizes = "--episode-length 40 --train-transitions 120 --test-transitions 40"
-    monkeypatch.setattr(nmse, "META_WORLD", f"{sizes} --backgrounds synthetic --num-videos 1")
-    monkeypatch.setattr(nmse, "STAGE_1", f"{nmse.STAGE_1} --lam-updates 1 --latent-dim 4")
-    monkeypatch.setattr(nmse, "PLAY_FLAGS", "")
-    folders = {name: tmp_path / name for name in ("data_dir", "runs_dir", "record")}
-    nmse.main(nmse.Args(("push", "play"), ("masklam",), jobs=1, **folders))
-    record, table = read_json(tmp_path / "record"), capsys.readouterr().out
-    assert f"{record['push']['masklam']['trained']['nmse']:.3f}" in table and "mean" not in table
-    assert len({probe["hand"] for probe in record["play"]["masklam"]["probe"].values()}) == 3

@@ -8,18 +8,15 @@ import h5py
 import numpy as np
 import planted
 import pytest
-import shortcuts
 import tiny_runs
 import torch
 from lamtools.segmentation.foreground import Foreground, with_masks_of
 from tiny_runs import CLIPS, MASKED
 
 import masklam
-from benchmarks import nmse, policy, ten_episodes
 from common import cloning
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset
-from common.installation import ROOT
 from common.masks import iou
 from lamtools.segmentation.student import Student, save_student
 from trained.control import Controller
@@ -186,31 +183,3 @@ def test_the_censored_loss_finds_a_clipped_linear_policy(is_censored):
 def test_censoring_forgives_only_overshooting_the_actions_own_limit():
     predicted, action = torch.tensor([[2, -2, -2, 2, 0.5], [1, -1, 1, 0.9, 1]])
     assert cloning.censor(predicted, action).tolist() == [1, -1, -2, 2, 0.5]
-
-
-def test_the_benchmarks_table_has_a_mean_only_of_whole_suites():
-    record = {task: {"inferred": {"policy-2000": {"success_rate": 0.5}}} for task in policy.DMW}
-    record["noisy-cheetah"] = {"true": {"policy-9": {"return": 837.67 / 4}}}
-    rows = {cells[1].strip(): cells[2:] for line in policy.table(record).splitlines() if (cells := line.split("|"))}
-    values = {name: {cell.strip() for cell in cells} for name, cells in rows.items()}
-    assert "0.25" in values["noisy-cheetah"] and "dcs mean" not in values
-    assert f"{0.5 * (8 + 1 / 0.917 + 1 / 0.772) / 10:.2f}" in values["dmw mean"]
-
-
-@pytest.mark.slow
-def test_the_benchmark_runs(tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(ROOT)
-    shortcuts.run_scripts_here(monkeypatch)
-    small = "--backgrounds synthetic --num-videos 1 --train-transitions 24 --test-transitions 12 --episode-length 12"
-    monkeypatch.setattr(nmse, "META_WORLD", small)
-    train = ten_episodes.train
-    short = " --policy-updates 2 --eval-episodes 1 --eval-steps 2"
-    method = " --lam-updates 1 --latent-dim 4 --decoder-updates 1 --num-labels 12 --batch-size 4"
-    monkeypatch.setattr(ten_episodes, "train", lambda *a: train(*a[:-1], a[-1] + short + method * ("masklam" in a[-1])))
-    folders = {name: tmp_path / name for name in ("data_dir", "runs_dir", "record")}
-    for actions in ("inferred", "true"):
-        policy.main(policy.Args(("push",), (actions,), **folders))
-    record = read_json(tmp_path / "record")["push"]
-    assert "data_core_minutes" in record and record["true"]["data"]["seed"] == 3
-    assert "policy-12" in record["inferred"] and "policy-24" in record["true"]
-    assert "true actions" in capsys.readouterr().out

@@ -44,9 +44,9 @@ def parse(command: str) -> None:
         tyro.cli(module.Source, args=words)
     elif script == "reproduce.py":  # flags that it does not know go to the method scripts
         words = ["masklam" if word == "mine" else word for word in words]
-        args, further = tyro.cli(module.Args, args=words, return_unknown_args=True)
-        by_task = module.run_commands(args, further + ["--laptop"] * args.laptop)
-        runs = [run.removeprefix("python ") for runs in by_task.values() for run in runs.values()]
+        words = [word.replace("data/authors", "data/paper") for word in words]  # it refuses to render the authors'
+        plan = module.make_plan(*module.parse(words))
+        runs = [run.removeprefix("python ") for group in plan.groups for run in group.commands.values()]
         for run in {run.partition(" --")[0]: run for run in runs}.values():  # one of each script
             parse(run)
     elif hasattr(module, "defaults"):
@@ -78,7 +78,7 @@ def test_links_lead_somewhere(page):
 
 def test_every_page_figure_and_record_is_referenced():
     text = "".join(page.read_text() for page in PAGES)
-    files = [*(ROOT / "docs").rglob("[!.]*.*"), *(ROOT / "benchmarks/results").glob("*.json")]
+    files = [*(ROOT / "docs").rglob("[!.]*.*"), *(ROOT / "benchmarks/results").glob("*.json*")]
     assert not [file.name for file in files if file.name not in text]
 
 
@@ -130,5 +130,5 @@ def test_anchors_name_a_heading(page):
 
 
 def test_no_record_names_an_absolute_path():
-    for record in (*ROOT.glob("benchmarks/results/*.json"), *ROOT.glob("reports/*.json")):
+    for record in (*ROOT.glob("benchmarks/results/*.json*"), *ROOT.glob("lamtools/experiments/results/*")):
         assert not re.findall(r'[ "=]/\w+/[^\s"]*', record.read_text()), record.name

@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 from common.run.saved_script import modules_of
 from research import FAST, edit, python
+from written_runs import labels
 
 from common.cli import UserError
-from lamtools.experiments.runs import read_runs, with_labels
 
 pytestmark = pytest.mark.slow
 
@@ -30,11 +30,8 @@ def test_seeds_of_other_code(case):
     python(f"mine.py {FAST} --seed 2")
     shutil.copy("edited/mine.py", ".")
     python(f"mine.py {FAST} --seed 3")
-    first, second, third = with_labels(read_runs(Path("runs"))).method
+    first, second, third = labels(Path("runs"))
     assert first == second != third
-    python("make_figures.py")
-    page = Path("figures/quick/index.md").read_text()
-    assert "(2 seeds)" in page and "(1 seed)" in page and "mine, code 2: as saved in runs/mine/d/" in page
 
 
 def test_own_module_edited(case):
@@ -47,7 +44,7 @@ def test_own_module_edited(case):
         python(f"mine.py {FAST} --variant a")
     np.testing.assert_array_equal(exported(), z)
     python(f"mine.py {FAST} --variant a --seed 2")
-    assert with_labels(read_runs(Path("runs"))).method.nunique() == 2
+    assert len(set(labels(Path("runs")))) == 2
     Path("my_layers.py").unlink()
     np.testing.assert_array_equal(exported(), z)
 

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 import torch
 from research import FAST, TINY, edit, python, result
+from written_runs import compare
 
 from common import evaluation
 from common.data import Dataset
 from common.run import read_metrics
-from lamtools.experiments.tables import compare
 
 pytestmark = pytest.mark.slow
 

@@ -1,8 +1,6 @@
 """keypoint_policy.py on a planted task that needs a goal of four pixels; the shipped policy; and the benchmark."""
 
-import importlib
 import re
-import shlex
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -12,25 +10,22 @@ from unittest import mock
 import av
 import desk
 import numpy as np
-import pandas as pd
 import planted
 import pytest
 import shortcuts
 import torch
-import tyro
 from sklearn.linear_model import LinearRegression
 
 import evaluate
 import keypoint_policy
 import label_actions
-from benchmarks import demo, ten_episodes
+from benchmarks import demo
 from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json, write_arrays
 from common.data import Dataset, open_arrays
 from common.evaluation import episode_seed
 from common.run import Run, read_checkpoint, read_metrics
-from lamtools.experiments.paper import DMW
-from lamtools.experiments.runs import read_runs
+from lamtools.experiments.records import read_runs
 from lamtools.robot import labels, pose
 from lamtools.robot.scene import Scene, Tracker
 from trained.control import Controller, scene_of
@@ -72,7 +67,7 @@ def test_the_policy_finds_the_goal(first):
     blind = np.square(LinearRegression().fit(position, true).predict(position) - true).mean() / true.var(0).mean()
     assert result["policy-500"]["open_loop"] < 0.6 * blind, blind
     assert (folder_of(first) / "keypoints.png").stat().st_size > 10_000
-    assert read_runs(first.runs_dir).policies.iloc[0][0]["labels"] == 500
+    assert "policy-500" in read_runs(first.runs_dir)[0]
 
 
 def test_saliency_weighs_the_goal_like_the_agent_and_ignores_the_background(first):
@@ -371,43 +366,3 @@ def test_the_shipped_policy_pushes(tmp_path, capsys):
     assert re.search("in [234] of 4 episodes", capsys.readouterr().out)
     with av.open(tmp_path / "demo.mp4") as video:
         assert video.streams.video[0].width == 4 * 256
-
-
-def test_only_the_hard_tasks_get_the_further_seeds():
-    args = ten_episodes.Args(("push", "door-open", "push"), seeds=(1,), hard_seeds=(1, 2))
-    assert ten_episodes.seeds_and_tasks(args) == [(1, "push"), (1, "door-open"), (2, "push")]
-
-
-def test_means_of_the_table_take_only_complete_seeds():
-    rows = [{"task": task, "labels": "pose", "seed": 1, "success_rate": 0.5} for task in DMW]
-    rows += [{"task": task, "labels": "pose", "seed": 2, "success_rate": 1.0} for task in ten_episodes.HARD_TASKS]
-    lines = ten_episodes.table(pd.DataFrame(rows)).replace(" ", "").splitlines()
-    assert "|push|75(50,100)|91|" in lines
-    assert lines[-2:] == ["|meanofthefourhardtasks|75(50,100)|64|", "|meanofallten|50|83|"]
-
-
-@pytest.mark.parametrize("command", [*ten_episodes.LATENTS.values(), ten_episodes.IDM])
-def test_the_benchmarks_commands_are_understood(command):
-    script, *words = shlex.split(command.removeprefix("-m "))
-    module = importlib.import_module(script.removesuffix(".py"))
-    args = tyro.cli(module.Args, args=words, default=module.defaults("push", "--quick" in words, "--laptop" in words))
-    assert args.quick or args.laptop
-
-
-def test_benchmark_from_rendering_to_table_and_video(tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(ROOT)
-    shortcuts.run_scripts_here(monkeypatch)
-    sizes = "--episode-length 20 --train-transitions 60 --test-transitions 20 --num-videos 1 --workers 1"
-    monkeypatch.setattr(ten_episodes, "DATA", f"{ten_episodes.DATA} {sizes}")
-    schedule = "--keypoints-updates 2 --policy-updates 2 --eval-episodes 1 --eval-steps 3"
-    monkeypatch.setattr(ten_episodes, "POLICY", f"{ten_episodes.POLICY} {schedule}")
-    folders = {"data_dir": tmp_path / "data", "runs_dir": tmp_path / "runs", "record": tmp_path / "record.json"}
-    args = ten_episodes.Args(("push",), ("pose",), episodes=(2,), seeds=(1,), backgrounds="synthetic", **folders)
-    ten_episodes.execute(args, "push", "data", ten_episodes.DATA, "--backgrounds", "synthetic", "--seed", 1)  # as 0.5.0
-    ten_episodes.main(args)
-    (row,) = read_json(args.record)["runs"]
-    assert row["data_seed"] == 1
-    assert row["label_quality"]["labels"] == 40
-    assert row["mask_quality"]["iou"] > 0.8  # of the shipped segmenter
-    assert (args.runs_dir / "keypoint_policy/push/pose-2/seed1/policy-40.mp4").exists()
-    assert capsys.readouterr().out.splitlines()[-1].replace(" ", "") == "|push|0|91|"

@@ -15,7 +15,7 @@ import evaluate
 import keypoint_policy
 import label_actions
 from baselines import masked_idm
-from benchmarks import idm_labels, laptop_idm, many_labels
+from benchmarks import laptop_idm, many_labels
 from common import action_files
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
@@ -222,16 +222,6 @@ def test_the_help_says_that_a_runs_script_is_executed(script, capsys):
     with pytest.raises(SystemExit):
         tyro.cli(script.Args, args=["--help"], description=script.__doc__)
     assert "executes" in capsys.readouterr().out
-
-
-def test_actions_of_a_supervised_idm_are_stored(args, tmp_path):
-    tiny_runs.run("baselines.idm", tmp_path, "--env", "planted", "--variant", "v", "--policy-updates", "1")
-    idm_labels.main(idm_labels.Args("planted", tmp_path / "runs/idm/planted/v/seed1", args.name, args.data_dir))
-    train_set, _, labelled = stored(args)
-    assert np.array_equal(labelled, train_set.labelled(100, seed=1))
-    test_set, actions, _ = stored(args, "test")
-    error = np.nanmean(np.square(actions - test_set.rows["action"])) / np.nanvar(train_set.rows["action"], 0).mean()
-    assert error == pytest.approx(quality(args)["test_nmse"], rel=1e-3)
 
 
 def test_the_masked_idm_learns_from_the_same_labels_and_is_not_trained_twice(args, monkeypatch):

@@ -10,6 +10,7 @@ import cv2
 import numpy as np
 import pandas as pd
 import pytest
+import recordings
 import tiny_runs
 import torch
 import tyro
@@ -17,7 +18,7 @@ from checkout import ROOT
 
 import make_dataset
 from baselines.supervised import Policy
-from benchmarks import latency, recordings, robustness
+from benchmarks import latency, robustness
 from benchmarks.changes import Change
 from common.cli import UserError, read_json, write_json
 from common.data import Dataset

@@ -1,17 +1,15 @@
 """The cheetahs in pretrained/, and their video."""
 
 import contextlib
-import re
 import shutil
 
-import av
 import numpy as np
 import pytest
 
-from benchmarks import animation, cheetahs
-from benchmarks.collect import describe
+from benchmarks import animation
 from common.cli import UserError, read_json
 from common.sim.envs import make_test_env
+from lamtools.experiments.records import describe
 from trained.control import Controller
 from trained.inference import TrainedRun
 from trained.loading import SHIPPED, find_run
@@ -56,17 +54,13 @@ def test_todays_scripts_still_fit_their_weights():
 
     masks = TrainedRun("masklam-cheetah", "cpu").masks(frames)
     assert 0.02 < masks.mean() < 0.08
-    for name in cheetahs.RUNS.values():
+    for name in ("lapo-cheetah", "masklam-cheetah"):
         run = TrainedRun(name, "cpu")
         predicted = run.next_frames(frames, run.latent_actions(frames, masks), masks)
         error, without_motion = (
             np.square(each - frames[1:].astype(float))[masks[1:]] for each in (predicted, frames[:-1])
         )
         assert error.mean() < 0.9 * without_motion.mean(), name
-
-        counted, motion = cheetahs.what_z_holds(run, frames)
-        shows_background = [(each[~masks[1:]] < 250).any() for each in (counted, motion)]
-        assert shows_background == [name == "lapo-cheetah", True]  # no mask hides either flow
 
 
 def test_each_episode_of_the_demo_has_its_own_return(monkeypatch):
@@ -86,16 +80,9 @@ def test_the_quick_starts_record_has_the_shipped_run(method):
     name, root = f"{method.lower()}-quickstart", SHIPPED.parent
     record = read_json(root / "benchmarks/results/quickstart_cpu.json")
     runs = [run for run in record["runs"] if f"{method.lower()}.py" in run["command"]]
-    assert describe(find_run(name)) == runs[0]
+    shipped = describe(find_run(name))
+    assert all(shipped[part] == runs[0][part] for part in ("command", "commit", "trained", "policy-500"))
     assert TrainedRun(name, "cpu").latent_actions(np.zeros((2, 64, 64, 3), np.uint8)).shape == (1, 128)
-
-
-@pytest.mark.slow
-def test_the_video_of_flows_films_both(tmp_path, capsys):
-    cheetahs.main(cheetahs.Args(tmp_path / "both.mp4", steps=11))
-    assert re.search(r"LAPO \d+ and MaskLAM \d+", capsys.readouterr().out)
-    with av.open(tmp_path / "both.mp4") as video:
-        assert [frame.to_ndarray(format="rgb24").shape for frame in video.decode()] == [(2 * 296, 3 * 256, 3)] * 5
 
 
 def test_a_runs_folder_may_begin_with_a_tilde(tmp_path, monkeypatch):

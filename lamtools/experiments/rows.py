@@ -1,0 +1,225 @@
+"""The names of rows, and a frame with the name and the metrics of each run.
+
+A row is named METHOD@MASKS FLAGS, such as `MaskLAM@GT --latent-dim 64`, in plans, tables and claims alike.
+Notes in parentheses keep apart the runs that differ in something else, so that they are never averaged.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import pandas as pd
+
+from common.arguments import field_name
+from common.cli import UserError
+from common.tasks import TASKS, is_meta_world
+from lamtools.experiments.paper import DCS, DMW, paper_value, suite_of
+from lamtools.experiments.records import Line, dataset_settings
+
+SCRIPTS = {"LAPO": "lapo.py", "LAOM-Labels": "laom_labels.py", "LAOF": "laof.py", "LAPO-Slots": "lapo_slots.py"}
+SCRIPTS |= {"MaskLAM": "masklam.py", "LinearLAM": "linear_lam.py", "BC": "baselines.bc", "IDM": "baselines.idm"}
+METHODS = {script.removesuffix(".py").removeprefix("baselines."): method for method, script in SCRIPTS.items()}
+BASELINES = ("LAPO", "LAOM-Labels", "LAOF", "LAPO-Slots", "BC", "IDM")
+SWEEPS = ("latent_dim", "occlusion", "mask_dilation")
+ABLATED = (*SWEEPS, "loss_mask", "mask_channel", "input_mask", "max_offset")  # what the paper's experiments vary
+BY_TASK = ("env", "max_offset", "level_frames", "action_gain")  # a preset may set these for each task of a suite
+CLEAN = "--no-distractors"
+
+
+def masks_of(line: Line) -> str:
+    """GT, SAM, SAM-distilled, or the name of other masks. It is empty for a model from outside."""
+    given = [flag.partition(" ")[2] for flag in line["flags"] if field_name(flag.split()[0]) == "mask_source"]
+    source = line.get("args", {}).get("mask_source", given[0] if given else "gt")
+    recipes = line.get("masks", {}).values()
+    if source in ("sam", "sam-tracked", "sam-distilled") and not any("import" in recipe for recipe in recipes):
+        is_distilled = any(recipe.get("distilled") for recipe in recipes) if recipes else source == "sam-distilled"
+        source = "SAM-distilled" if is_distilled else "SAM"
+    return "" if line.get("external") else "GT" if source == "gt" else source
+
+
+def policies_of(line: Line) -> dict[int, dict[str, Any]]:
+    """The metrics of each label budget. The score is the paper's: a return needs episodes of the paper's length."""
+    policies = {}
+    for name, policy in line.items():
+        if name.startswith("policy-") and (labels := name.removeprefix("policy-")).isdigit():
+            env = line["env"]
+            has_score = "success_rate" in policy if is_meta_world(env) else policy.get("normalised_paper") is not None
+            score = TASKS[env].paper_score(policy) if has_score else None
+            actions = line.get(f"decoder-{labels}") or line.get(f"idm-{labels}", {})
+            errors = {f"action_{key}": value for key, value in actions.items() if key in ("nmse", "nmse_reason")}
+            policies[int(labels)] = policy | errors | {"labels": int(labels), "score": score}
+    return policies
+
+
+def start_row(line: Line) -> dict[str, Any]:
+    """What a run's name and metrics are without regard to the other runs."""
+    args, data = line.get("args", {}), line.get("data", {})
+    flags = {flag for flag in line["flags"] if field_name(flag.split()[0]) not in ("mask_source", "distractors")}
+    if "--input-mask" in flags:  # it implies these
+        flags -= {"--no-loss-mask", "--no-mask-channel"}
+    notes = [line["variant"]] if line["variant"] else []
+    notes += [f"{data['backgrounds']} backgrounds"] if data.get("backgrounds", "davis") != "davis" else []
+    notes += [f"converted from {line['converted_from']}"] if "converted_from" in line else []
+    notes += ["earlier code"] if line.get("is_outdated") else []
+    notes += ["code changed during the run"] if line.get("accepted_new_code") else []
+    trained = line.get("trained", {})
+    probes = [each for each in line.get("probes", []) if "--branch-masks" not in each.get("command", "")]
+    return {
+        **next((each for each in probes if each.get("branches") == 2000), probes[0] if probes else {}),
+        **trained,
+        "untrained": line.get("untrained", {}).get("nmse"),
+        "core_minutes": line.get("core_minutes"),
+        "line": line,
+        "method": line.get("method") or METHODS.get(line["script"], line["script"]),
+        "masks": masks_of(line),
+        "flags": sorted(flags),
+        "notes": notes,
+        "failure": "dead" if line.get("dead") else "collapsed" if trained.get("collapsed") else "",
+        "env": line["env"],
+        "render": "distractor" if args.get("distractors", CLEAN not in line["flags"]) else "clean",
+        "seed": line["seed"],
+        "policies": policies_of(line),
+    }
+
+
+def groups(runs: list[dict], key: Callable[[dict], Any]) -> list[list[dict]]:
+    by_key: dict[str, list[dict]] = {}
+    for run in runs:
+        by_key.setdefault(str(key(run)), []).append(run)
+    return list(by_key.values())
+
+
+def note_versions(runs: list[dict], title: str, value: Callable[[Line], Any], key: Callable[[dict], Any]) -> None:
+    """Numbers the values within each group of runs. All but the most common one get a note, such as `code 2`."""
+    for group in groups(runs, key):
+        values = [json.dumps(value(run["line"]), sort_keys=True) for run in group]
+        ranking = [each for each, _ in Counter(values).most_common()]
+        for run, each in zip(group, values):
+            run["notes"] += [f"{title} {1 + ranking.index(each)}"] if each != ranking[0] else []
+
+
+def note_defaults(runs: list[dict]) -> None:
+    """Notes the stored arguments that differ between runs of one name, whose script must have had other defaults."""
+
+    def name_and_suite(run: dict) -> tuple:
+        suite = suite_of(run["env"]) if run["env"] in DCS + DMW else run["env"]
+        return run["method"], run["masks"], run["flags"], run["notes"], run["render"], suite
+
+    for group in groups(runs, name_and_suite):
+        names = {name for run in group for name in run["line"].get("args", {})} - {"seed", "mask_source"}
+        for name in sorted(name for name in names if not name.endswith("_checkpoint")):
+            known = [run for run in group if name in run["line"].get("args", {})]
+            for part in groups(known, lambda run: run["env"]) if name in BY_TASK else [known]:
+                values = [run["line"]["args"][name] for run in part]
+                for run, value in zip(part, values) if any(value != values[0] for value in values) else ():
+                    run["notes"].append(f"{name.replace('_', '-')}={value}")
+
+
+def note_differences(runs: list[dict]) -> None:
+    """Adds notes, so that runs with other code, defaults, data or masks never share a row."""
+
+    def frames(run: dict) -> tuple:
+        return run["env"], run["render"], [flag for flag in run["flags"] if flag in ("--quick", "--laptop")]
+
+    def dataset(line: Line) -> tuple:
+        return dataset_settings(line), line["data"].get("clips")
+
+    runs = [run for run in runs if not run["line"].get("is_control")]
+    note_defaults(runs)
+    note_versions(runs, "code", lambda line: line.get("code"), lambda run: (run["method"], run["line"]["variant"]))
+    note_versions(runs, "dataset", dataset, lambda run: (frames(run), run["line"]["data"].get("backgrounds")))
+    note_versions(
+        runs, "masks", lambda line: line["masks"], lambda run: (frames(run), run["masks"], dataset(run["line"]))
+    )
+
+
+def choose_policies(runs: list[dict]) -> None:
+    """Gives each run the metrics of its task's most common label budget, or else those of its own largest one."""
+    for group in groups(runs, lambda run: (run["env"], run["render"])):
+        counts = Counter(labels for run in group for labels in run["policies"])
+        usual = max(counts, key=lambda labels: (counts[labels], labels), default=0)
+        for run in group:
+            labels = usual if usual in run["policies"] else max(run["policies"], default=usual)
+            run |= run["policies"].get(labels, {})
+            run["budget"] = f"{labels:,} labels" if labels != usual else ""
+
+
+def shared_settings(runs: list[dict]) -> list[str]:
+    """The flags and notes that belong in a table's caption, since all of its runs have them.
+
+    A script that lacks a flag does not count, as long as two others share it. Ablations always stay in the rows.
+    """
+    shared = []
+    for flag in sorted({flag for run in runs for flag in run["flags"]}):
+        field = field_name(flag.split()[0])
+        having = [run for run in runs if flag in run["flags"]]
+        could_have = [run for run in runs if flag in run["flags"] or field in run["line"].get("args", {})]
+        is_common = len(having) == len(runs) or len({run["method"] for run in having}) > 1
+        shared += [flag] if field not in ABLATED and is_common and len(having) == len(could_have) else []
+    with_notes = [run["notes"] for run in runs if not run["line"].get("is_control")] or [[]]
+    return shared + [note for note in with_notes[0] if all(note in notes for notes in with_notes)]
+
+
+def name_rows(lines: Sequence[Line], recorded: Sequence[Line] = ()) -> tuple[pd.DataFrame, str]:
+    """A frame of the runs and of recorded ones beside them, and a caption with what they have in common.
+
+    `row` is the name that plans and claims use. `label` is what tables show: it leaves out the caption's masks, and
+    has the notes.
+    """
+    runs, ours = list(map(start_row, lines)), list(map(start_row, recorded))
+    note_differences(runs)
+    for run in ours if runs else ():
+        run["notes"].append("recorded")
+    runs += ours
+    choose_policies(runs)
+    shared = shared_settings(runs)
+    kinds = {run["masks"] for run in runs} - {""}
+    for run in runs:
+        flags = [flag for flag in run["flags"] if flag not in shared]
+        is_plain = len(kinds) == 1 or not run["masks"] or (run["masks"] == "GT" and run["method"] in BASELINES)
+        run["notes"] = [note for note in run["notes"] if note not in shared]
+        notes = ", ".join(filter(None, [*run["notes"], run["budget"], run["failure"]]))
+        run["row"] = " ".join([f"{run['method']}@{run['masks']}", *flags, *[CLEAN] * (run["render"] == "clean")])
+        run["label"] = " ".join([run["method"] if is_plain else f"{run['method']}@{run['masks']}", *flags])
+        run["label"] += f" ({notes})" if notes else ""
+        if not any(field_name(flag.split()[0]) in ABLATED for flag in flags):
+            for metric in ("nmse", "score"):
+                run[f"paper_{metric}"] = paper_value(metric, run["method"], run["masks"], run["env"], run["render"])
+    methods = [*SCRIPTS]
+    runs.sort(key=lambda run: ([*methods, run["method"]].index(run["method"]), run["label"]))
+    caption = [*shared, *(f"{kind} masks" for kind in kinds if len(kinds) == 1)]
+    return pd.DataFrame(runs), ", ".join(caption)
+
+
+def choose_rows(runs: pd.DataFrame, choices: Sequence[str]) -> pd.DataFrame:
+    """The runs of the chosen rows, in their order. A choice is a row's label, or LABEL=NAME to rename it."""
+    parts = []
+    with_masks = [
+        label.replace(method, f"{method}@{masks}", 1)
+        for label, method, masks in runs[["label", "method", "masks"]].values
+    ]
+    spellings = [
+        runs.label,
+        pd.Series(with_masks, runs.index),
+        runs.label.str.replace(r"@\S+", "", n=1, regex=True),
+        runs.method,
+    ]
+    for choice in choices:
+        readings = [
+            (choice, ""),
+            *((choice[:at], choice[at + 1 :]) for at, letter in enumerate(choice) if letter == "="),
+        ]
+        matches = [(runs[spelling == wanted], name) for spelling in spellings for wanted, name in readings]
+        part, name = next(((part, name) for part, name in matches if len(part)), (runs[:0], ""))
+        if part.label.nunique() != 1:
+            cause, candidates = ("means several rows", part) if len(part) else ("is no row", runs)
+            raise UserError(
+                f"--rows: {choice!r} {cause}; take one of {', '.join(map(repr, candidates.label.unique()))}"
+            )
+        parts.append(part.assign(label=name or part.label))
+    if len({part.label.iloc[0] for part in parts}) < len(parts):
+        raise UserError("--rows: two rows have the same name")
+    return pd.concat(parts, ignore_index=True)

@@ -1,0 +1,184 @@
+"""From run folders to named rows, tables, figures and records."""
+
+import re
+from pathlib import Path
+
+import pandas as pd
+import pytest
+import torch
+from torch import nn
+from written_runs import compare, labels, write_run
+
+import make_figures
+import reproduce
+from common.cli import UserError, write_json
+from lamtools.experiments.model_figures import eigen_cam
+from lamtools.experiments.paper import DCS
+from lamtools.experiments.records import add_to_record, describe, read_record
+
+RUNS = Path("runs")
+PRESET = "laptop_mask-source=sam"
+SYNTHETIC = {"data.backgrounds": "synthetic"}
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def figures(**options) -> pd.DataFrame:
+    """Makes the figures, and returns the main table's numbers."""
+    make_figures.main(make_figures.Args(model_figures=False, **options))
+    return pd.read_csv("figures/main-table.csv").set_index(["method", "task", "metric"])
+
+
+def squeezed(text: str) -> str:
+    return re.sub(" +", " ", text)
+
+
+def test_rows_are_chosen_renamed_and_averaged_with_their_intervals(real_figures):
+    for seed, nmse in enumerate((0.1, 0.2, 0.3), start=1):
+        write_run(RUNS, "mine", "push", "default", seed, nmse, {2000: 0.5})
+        write_run(RUNS, "masklam", "push", "default", seed, 0.4, {2000: 0.25})
+        write_run(RUNS, "lapo", "push", "default", seed, 0.6)
+    table = figures(rows=["mine=Ours", "MaskLAM@GT"])
+    assert table.index.unique("method").tolist() == ["Ours", "MaskLAM"]
+    assert table.loc["Ours", "push", "nmse"][["mean", "ci95", "seeds"]].tolist() == pytest.approx(
+        [0.2, 0.2484, 3], 1e-3
+    )
+    latex = Path("figures/main-table.tex").read_text()
+    assert r"Ours & 0.200 $\pm$ 0.248 & 0.50 $\pm$ 0.00 \\" in latex and r"95\% interval over 3 seeds" in latex
+    assert "| MaskLAM | 0.400 ± 0.000 (0.1" in squeezed(Path("figures/index.md").read_text())  # beside the paper's
+    assert Path("figures/main-table.pdf").read_bytes().startswith(b"%PDF")
+    with pytest.raises(UserError, match="'LAOF' is no row; take one of 'LAPO', 'MaskLAM', 'mine'"):
+        figures(rows=["LAOF"])
+
+
+def test_meta_worlds_score_is_the_success_rate_also_in_stored_runs():
+    write_run(RUNS, "masklam", "door-open", "default", 1, 0.1, {2000: 1.0})
+    write_run(RUNS, "masklam", "cheetah-run", "default", 1, 0.1, {2000: 0.41884})
+    scores = figures()["mean"].xs("score", level="metric")
+    assert scores.tolist() == pytest.approx([0.5, 1.0], 1e-4)
+
+
+def test_a_suites_mean_weighs_tasks_equally_and_needs_all_of_them():
+    for env, nmse in zip(DCS, (0.1, 0.2, 0.3, 0.6)):
+        for seed in (1, 2, 3) if env == "cheetah-run" else (1,):
+            write_run(RUNS, "masklam", env, "default", seed, nmse)
+    write_run(RUNS, "lapo", "cheetah-run", "default", 1, 0.5)
+    write_run(RUNS, "lapo", "walker-run", "default", 1, 0.5)
+    assert figures()["mean"].to_dict() == {("MaskLAM", "Control Suite", "nmse"): pytest.approx(0.3)}
+
+
+@pytest.mark.parametrize(
+    ("other", "label"),
+    [
+        ({"code": "x = 2"}, "mine (code 2)"),
+        ({"code": "x = 1  # a comment"}, "mine"),
+        ({"stored": {"data.seed": 5}}, "mine (dataset 2)"),
+        ({"stored": {"data.renders": ["clean", "distractor"], "data.davis_dir": "moved"}}, "mine"),
+        ({"stored": {"data.sam masks": {"distilled": True, "seed": 2}}}, "mine (masks 2)"),
+        ({"stored": {"data.sam masks": {}}}, "mine@SAM"),
+        ({"args": {"batch_size": 8}}, "mine (batch-size=8)"),
+        ({"args": {"variant": "second try"}}, "mine (second try)"),
+        ({"policies": {100: 0.1}}, "mine (100 labels)"),
+        ({"dead": {"lam": "stage lam is dead"}}, "mine (dead)"),
+    ],
+)
+def test_runs_that_differ_are_never_averaged(other, label):
+    for seed, options in enumerate(({}, {}, other), start=1):
+        write_run(RUNS, "mine", "push", "mask-source=sam", seed, 0.1, **{"policies": {200: 0.1}} | options)
+    first, second, third = labels(RUNS)
+    assert first == second and third == label and (first == third) == (label == "mine")
+
+
+def test_rows_show_their_masks_unless_all_have_the_same():
+    write_run(RUNS, "masklam", "push", "mask-source=sam", 1, 0.1)
+    write_run(RUNS, "lapo", "push", "default", 1, 0.1)
+    write_run(RUNS, "mine", "push", "no-loss-mask", 1, 0.1)
+    assert labels(RUNS) == ["LAPO", "MaskLAM@SAM-distilled", "mine@GT --no-loss-mask"]
+
+
+def test_a_saved_script_is_never_executed():
+    write_run(RUNS, "mine", "push", "default", 1, 0.1, code="open('executed', 'w')")
+    make_figures.main(make_figures.Args())
+    reproduce.main(*reproduce.parse("main-table --env push --table".split()))
+    assert Path("figures/index.md").exists() and not Path("executed").exists()
+
+
+def test_names_stay_text(real_figures):
+    name = r"a|b_ $\x$ 50% <i>"
+    write_run(RUNS, "mine", "push", "default", 1, 0.1, args={"variant": name})
+    write_run(RUNS, "lapo", "push", "default", 1, 0.1)
+    figures()
+    assert r"a\|b\_ \$\\x\$ 50% \<i\>" in Path("figures/index.md").read_text()
+    assert r"a\textbar{}b\_ \$\textbackslash{}x\$ 50\%" in Path("figures/main-table.tex").read_text()
+
+
+def test_sweeps_have_their_own_tables_and_curves():
+    for size, nmse in ((32, 0.3), (64, 0.2)):
+        write_run(RUNS, "masklam", "push", f"latent-dim={size}", 1, nmse)
+    write_run(RUNS, "masklam", "push", "default", 1, 0.1, {100: 0.2, 200: 0.7})
+    write_run(RUNS, "masklam", "push", "no-distractors", 1, 0.05)
+    assert figures().index.droplevel("metric").unique().tolist() == [("MaskLAM", "push"), ("MaskLAM", "push, clean")]
+    assert pd.read_csv("figures/latent-dim.csv")[["x", "mean"]].values.tolist() == [[32, 0.3], [64, 0.2], [128, 0.1]]
+    assert pd.read_csv("figures/labels.csv")[["x", "mean"]].values.tolist() == [[100, 0.2], [200, 0.7]]
+    assert pd.read_csv("figures/learning-curves.csv").x.unique().tolist() == [320, 640]
+
+
+def test_compare_averages_seeds():
+    folders = [write_run(RUNS, "lapo", "push", "quick", seed, nmse) for seed, nmse in ((1, 0.2), (2, 0.4))]
+    assert "| LAPO | 2 | 0.300 ± 1.271" in squeezed(compare(folders))
+
+
+def test_an_outside_model_stands_beside_our_runs_and_our_record():
+    write_run(RUNS, "theirs", "push", "laptop", 1, 0.2, {2000: 0.5}, SYNTHETIC, code="", external=True)
+    write_run(RUNS, "masklam", "push", PRESET, 1, 0.3, {2000: 0.6}, SYNTHETIC)
+    means = figures(record=True, rows=["theirs", "MaskLAM", "MaskLAM (recorded)"])["mean"]
+    assert means.tolist() == pytest.approx([0.2, 0.5, 0.3, 0.6, 0.114, 0.93], abs=0.005)
+
+
+@pytest.mark.parametrize("experiment", ["defaults", "suites"])
+def test_runs_of_stage_1_alone_are_printed_beside_our_record(experiment, capsys):
+    write_run(RUNS, "mine", "push", PRESET, 1, 0.2, stored=SYNTHETIC)
+    write_run(RUNS, "masklam", "push", PRESET, 1, 0.3, stored=SYNTHETIC, args={"batch_size": 8})
+    reproduce.main(*reproduce.parse([experiment, "--laptop", "--table"]))
+    out = capsys.readouterr().out
+    assert all(text in out for text in ("mine", "0.200", "MaskLAM (recorded)", "0.114", "dataset of push differs"))
+    assert "MaskLAM on push had other defaults than our record: batch_size was 32, is 8" in out
+
+
+def test_a_benchmark_row_names_only_the_flags_that_the_plan_did_not_give(capsys):
+    name = "laptop_lam-lr=0.003_lam-updates=5_mask-source=sam_probe-size=300"
+    run = write_run("runs/benchmark", "masklam", "door-open", name, 1, 0.2, args={"variant": "benchmark-MaskLAM"})
+    probes = {"command": "python evaluate.py", "branches": 2000, "counterfactual_k4": 0.77}
+    write_json(run / "evaluations/probes_branches=2000_x.json", probes)
+    reproduce.main(*reproduce.parse("benchmark --laptop --table".split()))
+    out = squeezed(capsys.readouterr().out)
+    assert re.search(r"\| MaskLAM --lam-updates 5 \| 1 \| 0.200.* 0.77 ", out)
+    assert "| silhouettes (recorded) | 3 | 0.082" in out and "the simulator's pose" in out
+
+
+def test_a_record_keeps_repetitions_and_shows_the_latest_complete_one():
+    def add(nmse, policies, **options):
+        add_to_record(
+            Path("r.jsonl"), [describe(write_run(RUNS, "lapo", "push", "default", 1, nmse, policies, **options))]
+        )
+        (shown,) = read_record(Path("r.jsonl"))
+        return shown["trained"]["nmse"], len(read_record(Path("r.jsonl"), with_superseded=True))
+
+    assert add(0.1, {}) == add(0.1, {}) == add(0.1, {9: 0.5}) == (0.1, 1)  # the same run, again and resumed
+    assert add(0.2, {}) == (0.1, 2)
+    assert add(0.3, {9: 0.5}) == (0.3, 3)
+    assert read_record(Path("r.jsonl"))[0]["command"] == "python lapo.py --seed 1"
+    with pytest.raises(UserError, match="another dataset"):
+        add(0.4, {}, stored={"data.seed": 3})
+
+
+def test_eigen_cam_looks_where_the_features_are():
+    model = nn.Module()
+    model.idm = nn.Sequential(nn.Identity())
+    model.infer = lambda window: model.idm(window.flatten(1, 2))
+    window = torch.zeros(1, 4, 3, 8, 8)
+    window[..., 2, 5] = 1
+    assert eigen_cam(model, window)[0].flatten().argmax() == 2 * 8 + 5
