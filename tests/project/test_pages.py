@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 import tyro
 
-from common.cli import env_and_presets
-from common.run import difference
+from common.arguments import has_switch, value_of
+from common.run.settings import difference
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "benchmarks/README.md", *(ROOT / "docs").glob("*.md")]
@@ -28,7 +28,11 @@ COMMANDS = {
 
 
 def defaults(module, words):
-    env, quick, laptop = env_and_presets(words, module.Args.env)
+    env, quick, laptop = (
+        value_of(words, "env", module.Args.env),
+        has_switch(words, "quick"),
+        has_switch(words, "laptop"),
+    )
     return module.defaults(env, quick, laptop) if laptop else module.defaults(env, quick)
 
 
