@@ -190,7 +190,7 @@ def read_latents(path: Path, dataset: Dataset) -> np.ndarray:
     """The z (N, d_z) of a file. UserError unless it has a row for each transition of the split, in their order."""
     expected = dataset.positions(dataset.transitions)
     try:
-        with np.lib.npyio.NpzFile(path) as file:
+        with open(path, "rb") as stream, np.lib.npyio.NpzFile(stream) as file:
             if missing := {"z", *expected} - {*file}:
                 raise UserError(f"{path} lacks {' and '.join(sorted(missing))}; it needs z, episode and frame")
             arrays = {name: np.asarray(file[name]) for name in ("z", *expected, "action") if name in file}

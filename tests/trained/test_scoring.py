@@ -185,7 +185,12 @@ def test_wrong_outputs_are_named(data_dir):
 def test_scores_never_replace_a_run_or_mix_datasets(data_dir):
     dataset = Dataset(shutil.copytree(data_dir, "data"), "planted", "train")
     write_json(Path("runs/copy/planted/default/seed1/result.json"), {"script": "copy"})
-    for name, message in {"masklam": "belongs to", "copy": "belongs to", "..": "inside its folder", "a/b": "slash"}.items():
+    for name, message in {
+        "masklam": "belongs to",
+        "copy": "belongs to",
+        "..": "inside its folder",
+        "a/b": "slash",
+    }.items():
         with pytest.raises(UserError, match=message):
             Scorer(name, dataset)
     Scorer("mine", dataset).score_policy(lambda frames: torch.zeros(len(frames), 2), 0)

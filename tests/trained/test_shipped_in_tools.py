@@ -38,8 +38,12 @@ def test_evaluation_needs_no_dataset_and_ignores_another():
 
 def test_the_comparison_has_the_methods_names(capsys):
     make_figures.main(make_figures.Args(compare=[Path("masklam-cheetah"), Path("lapo-cheetah")]))
-    rows = [line.split("|") for line in capsys.readouterr().out.splitlines() if "cheetah-run" in line]
-    assert {row[1].strip(): float(row[4]) for row in rows} == {"MaskLAM@SAM-distilled": 0.109, "LAPO": 0.148}
+    rows = [line.split("|") for line in capsys.readouterr().out.splitlines() if line.startswith("| ")]
+    assert {row[1].split()[0]: row[3].split()[0] for row in rows} == {
+        "method": "NMSE",
+        "MaskLAM": "0.109",
+        "LAPO": "0.148",
+    }
 
 
 @pytest.mark.slow
