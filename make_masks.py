@@ -41,12 +41,13 @@ from common.advice import mask_kind
 from common.arguments import has_switch, parse_flags, validate_args
 from common.cli import UserError, keep_settings, read_json, write_json
 from common.data import Dataset
-from common.run import get_device
+from common.device import get_device
 from lamtools.importers.masks.mask_import import import_masks
 from lamtools.robot import aligned
 from lamtools.segmentation import sam
 from lamtools.segmentation.carry import Carrier
 from lamtools.segmentation.distill import train_student
+from lamtools.segmentation.frame_prompts import FIRST_FRAME, PromptArgs, parse_frame_id, parse_prompts, split_flags
 from lamtools.segmentation.labelling import (
     TrackingProgress,
     mask_files,
@@ -55,10 +56,7 @@ from lamtools.segmentation.labelling import (
     with_student,
     write_masks,
 )
-from lamtools.segmentation.marks import FIRST_FRAME, Flags, parse_marks, parse_place, split_flags
-from lamtools.segmentation.plan import Plan, from_file, from_marks, from_own_masks, keep_added_boxes
 from lamtools.segmentation.preview import show_boxes
-from lamtools.segmentation.prompts import Prompts, prompt_settings
 from lamtools.segmentation.quality import (
     draw_doubtful,
     report,
@@ -67,6 +65,7 @@ from lamtools.segmentation.quality import (
     report_motion,
     report_oversized,
 )
+from lamtools.segmentation.strategy import PromptStrategy, from_file, from_own_masks, from_prompts, keep_added_boxes
 from lamtools.segmentation.student import load_student, save_student
 from lamtools.segmentation.teacher import Teacher, choose_frames
 from lamtools.segmentation.weights import MODEL, checkpoint_digest
@@ -79,7 +78,7 @@ Render = Literal["both", "clean", "distractor"]
 @dataclass(frozen=True)
 class Args:
     env: str = "cheetah-run"
-    """task, or name of a data set that import_data.py made"""
+    """task, or name of a dataset that import_data.py made"""
     name: str = "sam"
     """name of the masks, for --mask-source"""
     box: tuple[float, ...] | None = None
@@ -88,12 +87,12 @@ class Args:
     """table or JSON file with boxes for each episode: {"train": [[x0, y0, x1, y1], ...], "test": [...]}"""
     checkpoint: Path | None = None
     """SAM's weights, model.safetensors or sam2.1_hiera_tiny.pt; None: downloaded from the Hugging Face hub"""
-    resolution: Annotated[int, tyro.conf.arg(aliases=["--image-size"])] = 1024
+    resolution: int = 1024
     """size at which SAM sees a frame, a multiple of 32; the default is 512 with --distill or --show-boxes"""
     import_dir: Annotated[Path | None, tyro.conf.arg(name="import")] = None
     """folder of your own masks"""
     data_dir: Path = Path("data")
-    """folder of the data sets"""
+    """folder of the datasets"""
     device: str = "auto"
     """cuda or cpu; auto takes the GPU if there is one"""
     render: Render = "both"
@@ -122,7 +121,7 @@ class Args:
     """SPLIT:EPISODE or SPLIT:EPISODE:FRAME that the boxes and clicks after it are for; repeat it for more frames"""
     carry: Literal["auto", "yes", "no"] = "auto"
     """carry the prompt to other episodes; no: box each first frame; auto: for recordings, --distill if starts vary"""
-    further_frames: tyro.conf.Suppress[tuple[Flags, ...]] = ()
+    further_frames: tyro.conf.Suppress[tuple[PromptArgs, ...]] = ()
     """the second and later --frame, each with its boxes and clicks"""
     compile: bool = False
     """torch.compile SAM for tracking every frame; it takes minutes, and masks may differ in single pixels"""
@@ -134,10 +133,10 @@ class Args:
     """recordings: drop the parts of SAM's masks that look like the prompted frames' scenery, and not like the agent"""
 
     @property
-    def prompt_flags(self) -> list[Flags]:
-        """Of all frames that the user has named or marked."""
-        first = Flags(self.frame, self.box, self.click, self.negative_click, self.empty)
-        return [*([] if first == Flags() else [first]), *self.further_frames]
+    def prompt_flags(self) -> list[PromptArgs]:
+        """The flags of each frame that the user has named or prompted."""
+        first = PromptArgs(self.frame, self.box, self.click, self.negative_click, self.empty)
+        return [*([] if first == PromptArgs() else [first]), *self.further_frames]
 
     @property
     def folder(self) -> Path:
@@ -164,17 +163,14 @@ def check_args(args: Args) -> None:
     if args.student and (args.prompt_flags or args.boxes or args.show_boxes or args.carry != "auto"):
         raise UserError("--student needs no prompt; leave out boxes, clicks, --frame, --carry and --show-boxes")
     # --show-boxes only draws a frame without boxes and clicks.
-    marked = [flags for flags in args.prompt_flags if not (args.show_boxes and flags == Flags(flags.frame))]
-    needs_carrying = args.carry == "yes" or any(flags != Flags(box=flags.box) for flags in marked)
+    marked = [flags for flags in args.prompt_flags if not (args.show_boxes and flags == PromptArgs(flags.frame))]
+    needs_carrying = args.carry == "yes" or any(flags != PromptArgs(box=flags.box) for flags in marked)
     if needs_carrying and (args.import_dir or args.boxes):
         raise UserError(f"{args.import_dir or args.boxes} covers every episode; leave out clicks, --frame and --carry")
     for name in DISTILL_SETTINGS:
-        value = getattr(args, name)
-        flag = f"--{name.replace('_', '-')}"
-        if value != getattr(Args, name) and (args.student or not args.distill):
+        if getattr(args, name) != getattr(Args, name) and (args.student or not args.distill):
+            flag = f"--{name.replace('_', '-')}"
             raise UserError(f"{flag} is for training a student: it needs --distill, without --student")
-        if name != "seed" and value is not None and value < 1:
-            raise UserError(f"{flag} {value}: must be at least 1")
 
 
 def open_splits(args: Args, render: str, masks: str = "gt") -> dict[str, Dataset]:
@@ -210,7 +206,7 @@ def student_path(args: Args, render: str) -> Path:
     return args.folder / f"{args.name}.{render}.pt"
 
 
-def find_plan(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> Plan:
+def choose_strategy(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> PromptStrategy:
     """How SAM is prompted: by --boxes, by boxes and clicks, or from the simulator's masks."""
     path = args.folder / f"{args.name}.json"
     begun = read_json(path) if path.exists() else {}
@@ -220,39 +216,38 @@ def find_plan(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> P
             print(f"Warning: --box is ignored, since {args.boxes} has boxes for every episode")
         has_students = args.distill and all(student_path(args, render).exists() for render in renders)
         return from_file(args.boxes, datasets, made, has_students and not args.show_boxes)
-    given = parse_marks(args.prompt_flags, datasets, args.show_boxes)
-    marks = [each for each in given if each.objects()] + [each for each in given if each.empty]
-    if not marks:
+    given = parse_prompts(args.prompt_flags, datasets, args.show_boxes)
+    prompts = [each for each in given if each.objects()] + [each for each in given if each.empty]
+    if not prompts:
         return from_own_masks(datasets, renders, args.carry, made, begun, args.distill)
-    plan = from_marks(marks, datasets, args.carry, begun)
-    began_without = made.get("prompts") == plan.settings.get("prompts") and "drop_scenery" not in made
-    if plan.marks and renders == ["video"] and args.drop_scenery and not began_without:
-        return replace(plan, settings=plan.settings | {"drop_scenery": True})
-    if marks[-1].empty:
+    strategy = from_prompts(prompts, datasets, args.carry, begun)
+    began_without = made.get("prompts") == strategy.settings.get("prompts") and "drop_scenery" not in made
+    if strategy.prompts and renders == ["video"] and args.drop_scenery and not began_without:
+        return replace(strategy, settings=strategy.settings | {"drop_scenery": True})
+    if prompts[-1].empty:
         raise UserError("--empty is for recordings, and does not combine with --no-drop-scenery")
-    return plan
-
-
-def find_prompts(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> Prompts:
-    """The boxes of each episode: those of --boxes, of --box, or from the simulator's masks."""
-    return find_plan(args, datasets, renders).boxes
+    return strategy
 
 
 def get_teacher(args: Args) -> Teacher:
     return Teacher(args.checkpoint, args.resolution, get_device(args.device), args.folder / "sam-labels")
 
 
-def get_carriers(args: Args, plan: Plan, renders: list[str]) -> dict[str, Carrier]:
-    """By render; none if each episode has its boxes."""
-    drops = "drop_scenery" in plan.settings
-    return {render: Carrier(plan.marks, splits_to_segment(args, render), drops) for render in renders if plan.marks}
+def get_carriers(args: Args, strategy: PromptStrategy, renders: list[str]) -> dict[str, Carrier]:
+    """A carrier for each render, or none if each episode has its own boxes."""
+    drops = "drop_scenery" in strategy.settings
+    return {
+        render: Carrier(strategy.prompts, splits_to_segment(args, render), drops)
+        for render in renders
+        if strategy.prompts
+    }
 
 
-def sam_settings(args: Args, prompts: Prompts | Plan) -> dict[str, Any]:
+def sam_settings(args: Args, strategy: PromptStrategy) -> dict[str, Any]:
     settings = {"model": MODEL, "checkpoint": args.checkpoint, "resolution": args.resolution}
     if args.checkpoint and args.checkpoint.is_file():  # finished masks do not need the file any more
         settings["checkpoint_sha256"] = checkpoint_digest(args.checkpoint)
-    return settings | (prompts.settings if isinstance(prompts, Plan) else prompt_settings(prompts, bool(args.boxes)))
+    return settings | strategy.settings
 
 
 def begin(args: Args, renders: Sequence[str], settings: dict[str, Any]) -> Callable[[], None]:
@@ -278,37 +273,37 @@ def begin(args: Args, renders: Sequence[str], settings: dict[str, Any]) -> Calla
 
 
 def preview(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> None:
-    marks = parse_marks(args.prompt_flags, datasets, allow_bare=True)
-    places = [each.place for each in marks]
+    prompts = parse_prompts(args.prompt_flags, datasets, allow_bare=True)
+    frame_ids = [each.frame_id for each in prompts]
     path = args.folder / f"{args.name}.boxes.png"
-    if not (any(each.objects() for each in marks) or args.boxes or datasets["train"].has_masks):
-        show_boxes(path, datasets, None, get_teacher(args), places=places)
+    if not (any(each.objects() for each in prompts) or args.boxes or datasets["train"].has_masks):
+        show_boxes(path, datasets, None, get_teacher(args), frame_ids=frame_ids)
         print(f"{path} shows some frames. Choose one with the agent, and add its --frame and a --box X0 Y0 X1 Y1")
         return
-    plan = find_plan(args, datasets, renders)
-    carrier = get_carriers(args, plan, renders).get(renders[-1])
-    show_boxes(path, datasets, plan.boxes, get_teacher(args), carrier, places)
+    strategy = choose_strategy(args, datasets, renders)
+    carrier = get_carriers(args, strategy, renders).get(renders[-1])
+    show_boxes(path, datasets, strategy.boxes, get_teacher(args), carrier, frame_ids)
     if carrier:
-        flags = " ".join(each.flags() for each in plan.marks)
+        flags = " ".join(each.flags() for each in strategy.prompts)
     else:
-        flags = " ".join("--box {:g} {:g} {:g} {:g}".format(*box) for box in plan.boxes["train"][0])
+        flags = " ".join("--box {:g} {:g} {:g} {:g}".format(*box) for box in strategy.boxes["train"][0])
     print(f"{path} shows SAM's masks at --resolution {args.resolution} for {args.boxes or flags}")
 
 
 def track(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> None:
     """SAM follows the agent through every frame."""
-    plan = find_plan(args, datasets, renders)
-    check = begin(args, renders, sam_settings(args, plan))
+    strategy = choose_strategy(args, datasets, renders)
+    check = begin(args, renders, sam_settings(args, strategy))
     files = mask_files(datasets, args.name)
     if args.boxes:
-        keep_added_boxes(args.folder / f"{args.name}.added.json", plan, files)
+        keep_added_boxes(args.folder / f"{args.name}.added.json", strategy, files)
     if frames := missing_frames(files):  # else the weights are not needed
         predictor = get_teacher(args).predictor
         if args.compile:
             sam.compile_predictor(predictor)
-        carriers = get_carriers(args, plan, renders)
+        carriers = get_carriers(args, strategy, renders)
         progress = TrackingProgress(frames * len(renders))
-        make = partial(with_sam, predictor, plan.boxes, advance=progress.advance, carriers=carriers)
+        make = partial(with_sam, predictor, strategy.boxes, advance=progress.advance, carriers=carriers)
         with progress.bar:
             write_masks(files, renders, make, check, after_first=partial(report_first_shard, args.name, renders))
         for carrier in carriers.values():
@@ -317,18 +312,18 @@ def track(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> None:
 
 def distill(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> dict[str, Any]:
     """SAM teaches a student for each render, which labels every frame. Returns how well they agree."""
-    plan = find_plan(args, datasets, renders)
+    strategy = choose_strategy(args, datasets, renders)
     settings = {name: getattr(args, name) for name in DISTILL_SETTINGS}
-    check = begin(args, renders, {"distilled": True} | settings | sam_settings(args, plan))
+    check = begin(args, renders, {"distilled": True} | settings | sam_settings(args, strategy))
     teacher = get_teacher(args)
-    carriers = get_carriers(args, plan, renders)
+    carriers = get_carriers(args, strategy, renders)
     quality = args.folder / f"{args.name}.quality.json"
     students, metrics = {}, {}
     for render in renders:  # a shared student would let the distractor's masks profit from clean frames
         splits = splits_to_segment(args, render)
         train = splits["train"]
         carrier = carriers.get(render)
-        prompts = carrier or plan.boxes["train"]
+        prompts = carrier or strategy.boxes["train"]
         path = student_path(args, render)
         is_taught = path.exists()
         episodes = load_student(path).episodes if is_taught else len(train.episode_start) - 1
@@ -403,7 +398,7 @@ def make_set(args: Args, renders: list[str]) -> None:
         splits = [dataset for dataset in finished if dataset.render == render]
         metrics[f"motion/{render}"] = {"still": report_motion(args.name, splits)}
         if render == "video" and not args.import_dir:
-            prompted = [parse_place(flags.frame, datasets) for flags in args.prompt_flags]
+            prompted = [parse_frame_id(flags.frame, datasets) for flags in args.prompt_flags]
             metrics[f"sizes/{render}"] = {"oversized": report_oversized(splits, prompted)}
     write_json(args.folder / f"{args.name}.quality.json", metrics)
     pictures.contact_sheet(args.folder / f"{args.name}.png", *finished)

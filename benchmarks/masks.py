@@ -33,8 +33,8 @@ from common.sim.envs import DMWEnv, make_env
 from common.tasks import is_meta_world
 from lamtools.segmentation import sam
 from lamtools.segmentation.carry import Carrier
+from lamtools.segmentation.frame_prompts import PromptArgs, parse_prompts
 from lamtools.segmentation.labelling import with_student
-from lamtools.segmentation.marks import Flags, parse_marks
 from lamtools.segmentation.prompts import ROBOT_PARTS
 from lamtools.segmentation.student import load_student
 from lamtools.segmentation.weights import load_predictor
@@ -110,7 +110,7 @@ def track_sample(test: Dataset) -> tuple[np.ndarray, np.ndarray, float]:
     carrier = None
     if settings.get("carried"):
         datasets = {"train": Dataset(test.folder.parents[1], test.env, "train")}
-        carrier = Carrier(parse_marks([Flags(**each) for each in settings["prompts"]], datasets), datasets)
+        carrier = Carrier(parse_prompts([PromptArgs(**each) for each in settings["prompts"]], datasets), datasets)
     length = test.meta["episode_length"]
     episodes = np.linspace(0, len(test.episode_start) - 2, SAMPLE_EPISODES).astype(int)
     t = test.episode_start[episodes, None] + np.arange(SAMPLE_FRAMES)

@@ -22,7 +22,7 @@ from common.cli import read_json, write_json
 from common.data import Dataset
 from common.masks import iou, unpack_masks
 from lamtools.segmentation.carry import Carrier
-from lamtools.segmentation.plan import from_own_masks
+from lamtools.segmentation.strategy import from_own_masks
 from lamtools.segmentation.teacher import Teacher, choose_frames
 
 RESOLUTION = 512  # the default of --distill
@@ -41,11 +41,11 @@ class Args:
 def main(args: Args) -> None:
     splits = {split: Dataset(args.data_dir, args.env, split) for split in ("train", "test")}
     train = splits["train"]
-    plan = from_own_masks(splits, ["distractor"], "auto", {}, distill=True)
-    carrier = Carrier(plan.marks, splits) if plan.marks else None
+    strategy = from_own_masks(splits, ["distractor"], "auto", {}, distill=True)
+    carrier = Carrier(strategy.prompts, splits) if strategy.prompts else None
     chosen = choose_frames(train, args.episodes, 4, len(train.episode_start) - 1, carrier)
     teacher = Teacher(None, RESOLUTION, torch.device("cpu"), args.data_dir / args.env / "sam-labels")
-    labels = teacher.label(train, carrier or plan.boxes["train"], chosen).masks.numpy()
+    labels = teacher.label(train, carrier or strategy.boxes["train"], chosen).masks.numpy()
 
     packed = train.load("distractor/mask")[np.concatenate(list(chosen.values()))]
     truth = unpack_masks(torch.from_numpy(packed), train.image_size)[:, 0].numpy() > 0

@@ -1,3 +1,1 @@
 """Masks from SAM 2.1: weights, prompts, distillation and the quality report."""
-
-import common  # noqa: F401  (released names stay importable)

@@ -20,7 +20,7 @@ from common.cli import UserError
 from common.data import Dataset
 from common.device import autocast
 from lamtools.segmentation import sam, scenery
-from lamtools.segmentation.marks import Marks
+from lamtools.segmentation.frame_prompts import FramePrompt
 from lamtools.segmentation.motion import changed_pixels
 
 Outputs = dict[str, Any]  # of a step of SAM, with a row for each object of each video
@@ -34,7 +34,7 @@ SPECKS = 0.02  # share of a mask; less scenery is not worth another step of SAM
 class Anchor:
     """A prompted frame, and what SAM makes of it."""
 
-    marks: Marks
+    prompt: FramePrompt
     frame: Tensor  # uint8 (H, W, 3)
     found: Outputs
     mask: Tensor  # bool (H, W), of all objects
@@ -76,15 +76,15 @@ class CarryingTracker(sam.Tracker):
         self.anchors.append(replace(anchor, found=take_rows(anchor.found, rows)))
         self.memory["cond_frame_outputs"][-len(self.anchors)] = sam.as_memory(self.anchors[-1].found)
 
-    def prompted(self, features: sam.Features, marks: Marks) -> Outputs:
-        """The outputs for the same marks on the frame of each video, without memory."""
+    def prompted(self, features: sam.Features, prompt: FramePrompt) -> Outputs:
+        """The outputs for the same prompt on the frame of each video, without memory."""
         device = features[0][0].device
         scale = cast(int, self.predictor.image_size) / self.size
         outputs = []
-        for points in marks.objects():  # one by one, since they differ in their number of points
+        for points in prompt.objects():  # one by one, since they differ in their number of points
             rows = torch.tensor(points, dtype=torch.float32, device=device).expand(self.videos, -1, -1)
-            prompt = {"point_coords": rows[..., :2] * scale, "point_labels": rows[..., 2].int()}
-            outputs.append(self.predict(features, 1, prompt))
+            inputs = {"point_coords": rows[..., :2] * scale, "point_labels": rows[..., 2].int()}
+            outputs.append(self.predict(features, 1, inputs))
         found = {name: torch.stack([each[name] for each in outputs], 1).flatten(0, 1) for name in ROW_OUTPUTS}
         positions = [level.repeat_interleave(self.objects, 0) for level in outputs[0]["maskmem_pos_enc"]]
         return found | {"maskmem_pos_enc": positions}
@@ -93,11 +93,11 @@ class CarryingTracker(sam.Tracker):
         """An object that SAM has lost is what it finds in the box, unless that is scenery. Also returns those rows."""
         is_empty = (self.logits(found) <= 0).flatten(1).all(1)
         lost = is_empty | (found["object_score_logits"][:, 0] < SURE)
-        anchor = next((anchor for anchor in self.anchors if len(anchor.marks.boxes)), None)
+        anchor = next((anchor for anchor in self.anchors if len(anchor.prompt.boxes)), None)
         if anchor is None or not lost.any():
             return found, torch.zeros_like(lost)
         # The agent has moved from under the clicks on it; what the negative ones exclude has not.
-        in_box = self.prompted(features, replace(anchor.marks, clicks=np.empty((0, 2))))
+        in_box = self.prompted(features, replace(anchor.prompt, clicks=np.empty((0, 2))))
         masks = self.logits(in_box) > 0
         unchanged = (~changed_pixels(frames, anchor.frame) & ~anchor.mask).repeat_interleave(self.objects, 0)
         boxed = lost & ((masks & unchanged).sum((1, 2)) < SCENERY * masks.sum((1, 2)))
@@ -135,35 +135,37 @@ class CarryingTracker(sam.Tracker):
 class Carrier:
     """The prompted frames of one render. SAM looks at them once, when the first episode is tracked.
 
-    marks: those of frames without the agent come last. They are examples of scenery, and need `drops_scenery`.
+    prompts: those of frames without the agent come last. They are examples of scenery, and need `drops_scenery`.
     """
 
-    def __init__(self, marks: Sequence[Marks], datasets: dict[str, Dataset], drops_scenery: bool = False) -> None:
+    def __init__(
+        self, prompts: Sequence[FramePrompt], datasets: dict[str, Dataset], drops_scenery: bool = False
+    ) -> None:
         self.drops_scenery = drops_scenery
         self.examples: list[scenery.Examples] = []
-        self.marks = marks
-        self.frames = [each.place.read(datasets) for each in marks]
-        self.objects = len(marks[0].objects())
+        self.prompts = prompts
+        self.frames = [each.frame_id.read(datasets) for each in prompts]
+        self.objects = len(prompts[0].objects())
         self.size = datasets["train"].image_size
         self.anchors: list[Anchor] = []
         self.starts: list[str] = []  # of all episodes so far: prompted, carried, box or not found
 
     def digest(self) -> str:
         """Of all that the carried masks depend on, beside SAM and the episode."""
-        settings = json.dumps([each.settings() for each in self.marks] + ["drop scenery"] * self.drops_scenery)
+        settings = json.dumps([each.settings() for each in self.prompts] + ["drop scenery"] * self.drops_scenery)
         return hashlib.sha256(settings.encode() + np.stack(self.frames).tobytes()).hexdigest()
 
     @torch.inference_mode()
-    def anchor(self, predictor: nn.Module, marks: Marks, pixels: np.ndarray) -> Anchor:
+    def anchor(self, predictor: nn.Module, prompt: FramePrompt, pixels: np.ndarray) -> Anchor:
         device = next(predictor.parameters()).device
         tracker = CarryingTracker(predictor, self.objects, self.size, videos=1, num_frames=1, starts=[])
         frame = torch.from_numpy(pixels).to(device)
         with autocast(device):
-            found = tracker.prompted(tracker.encode(frame[None]), marks)
+            found = tracker.prompted(tracker.encode(frame[None]), prompt)
         mask = (tracker.logits(found) > 0).any(0)
         if not mask.any():
-            raise UserError(f"SAM finds nothing for the prompt on frame {marks.place}; try another box or click")
-        return Anchor(marks, frame, found, mask)
+            raise UserError(f"SAM finds nothing for the prompt on frame {prompt.frame_id}; try another box or click")
+        return Anchor(prompt, frame, found, mask)
 
     @torch.inference_mode()
     def find_examples(self, tracker: sam.Tracker) -> list[scenery.Examples]:
@@ -175,8 +177,8 @@ class Carrier:
 
     def tracker(self, predictor: nn.Module, videos: int, num_frames: int) -> sam.Tracker:
         """A tracker for so many videos, with the prompted frames in its memory."""
-        prompts = [(marks, frame) for marks, frame in zip(self.marks, self.frames) if not marks.empty]
-        self.anchors = self.anchors or [self.anchor(predictor, *each) for each in prompts]
+        with_agent = [(prompt, frame) for prompt, frame in zip(self.prompts, self.frames) if not prompt.empty]
+        self.anchors = self.anchors or [self.anchor(predictor, *each) for each in with_agent]
         tracker = CarryingTracker(predictor, self.objects, self.size, videos, num_frames, self.starts)
         for anchor in self.anchors:
             tracker.add(anchor)

@@ -15,7 +15,7 @@ from common.masks import count_pixels, iou
 from lamtools.robot.aligned import MAX_NAMES
 from lamtools.robot.sources import recording_names
 from lamtools.segmentation.distill import agreement
-from lamtools.segmentation.marks import Place
+from lamtools.segmentation.frame_prompts import FrameId
 from lamtools.segmentation.motion import draw_clips, report_still, sample_clips
 from lamtools.segmentation.student import Student
 from lamtools.segmentation.teacher import Labels
@@ -45,7 +45,7 @@ def report_motion(name: str, splits: list[Dataset]) -> float:
     return report_still(splits[0].folder.parent / f"{name}.{splits[0].render}.still.png", clips)
 
 
-def report_oversized(splits: list[Dataset], prompted: Sequence[Place] = ()) -> list[str]:
+def report_oversized(splits: list[Dataset], prompted: Sequence[FrameId] = ()) -> list[str]:
     """Warns of recordings whose masks are far larger than usual, throughout or all of a sudden. Returns their names.
 
     An agent that approaches the camera grows too, but slowly. One that enters and leaves is whole only in its largest

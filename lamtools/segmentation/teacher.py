@@ -59,8 +59,8 @@ def choose_frames(
 
 def prompted_frames(dataset: Dataset, carrier: Carrier | None) -> list[tuple[int, int]]:
     """The episode and frame of each prompt in this split."""
-    places = [marks.place for marks in carrier.marks] if carrier else []
-    return [(place.episode, place.frame) for place in places if place.split == dataset.split]
+    frame_ids = [prompt.frame_id for prompt in carrier.prompts] if carrier else []
+    return [(frame_id.episode, frame_id.frame) for frame_id in frame_ids if frame_id.split == dataset.split]
 
 
 def read_clips(dataset: Dataset, chosen: dict[int, np.ndarray]) -> dict[int, np.ndarray]:

@@ -14,10 +14,11 @@ from PIL import Image, ImageDraw
 import make_masks
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset
-from lamtools.segmentation import motion, quality, sam, teacher, weights
+from lamtools.segmentation import motion, quality, teacher, weights
 from lamtools.segmentation.carry import Carrier
-from lamtools.segmentation.marks import Flags, parse_marks
-from lamtools.segmentation.plan import from_own_masks
+from lamtools.segmentation.frame_prompts import PromptArgs, parse_prompts
+from lamtools.segmentation.prompts import usual_box
+from lamtools.segmentation.strategy import from_own_masks
 from lamtools.segmentation.student import Student, save_student
 
 SIZE = 64
@@ -70,7 +71,7 @@ def predictor():
         weights.download()
     except UserError as error:
         pytest.skip(str(error))
-    return sam.load_predictor(None, RESOLUTION, CPU)
+    return weights.load_predictor(None, RESOLUTION, CPU)
 
 
 def arguments(data_dir, flags):
@@ -79,14 +80,14 @@ def arguments(data_dir, flags):
     )
 
 
-def plan_of(args):
+def strategy_of(args):
     datasets = make_masks.open_splits(args, "distractor")
-    return make_masks.find_plan(args, datasets, [datasets["train"].render])
+    return make_masks.choose_strategy(args, datasets, [datasets["train"].render])
 
 
 def carrier_of(data_dir, flags):
     args = arguments(data_dir, flags)
-    return Carrier(plan_of(args).marks, make_masks.open_splits(args, "video"))
+    return Carrier(strategy_of(args).prompts, make_masks.open_splits(args, "video"))
 
 
 def stored(data_dir, split, name="sam"):
@@ -123,7 +124,7 @@ def test_tracking_carries_the_arm_also_to_added_episodes(predictor, arm, capsys)
 
 @pytest.mark.slow
 def test_masks_begun_with_a_box_on_every_episode_resume_and_get_the_warning(predictor, arm, capsys):
-    settings = {"model": sam.MODEL, "checkpoint": None, "resolution": RESOLUTION, "box": [6.0, 25.0, 34.0, 53.0]}
+    settings = {"model": weights.MODEL, "checkpoint": None, "resolution": RESOLUTION, "box": [6.0, 25.0, 34.0, 53.0]}
     write_json(arm / "arm/sam.json", settings)
     truth = np.stack([draw(angle)[1] for angle in (2.6, 2.8, 0.3, 0.7)])
     write_arrays(arm / "arm/train/00000.sam.h5", {"video/mask": truth})
@@ -205,7 +206,7 @@ def test_masks_follow_a_second_import(tmp_path):
     import_inputs.run(tmp_path, "videos", import_inputs.write_videos(tmp_path / "first"), name="arm")
     args = arguments(tmp_path, f"{BOX} --distill")
     settings = {"distilled": True} | {name: getattr(args, name) for name in make_masks.DISTILL_SETTINGS}
-    make_masks.begin(args, ["video"], settings | make_masks.sam_settings(args, plan_of(args)))
+    make_masks.begin(args, ["video"], settings | make_masks.sam_settings(args, strategy_of(args)))
     torch.manual_seed(0)
     student = Student(SIZE).eval()
     student.episodes = 1
@@ -240,7 +241,7 @@ def test_labels_depend_on_the_checkpoints_content_and_on_the_prompted_frames(arm
 
 def pretend_made(args):
     """Records the settings of a run, and saves a student as if it had been taught."""
-    make_masks.begin(args, ["video"], make_masks.sam_settings(args, plan_of(args)))
+    make_masks.begin(args, ["video"], make_masks.sam_settings(args, strategy_of(args)))
     save_student(Student(SIZE), args.folder / "sam.video.pt")
 
 
@@ -249,10 +250,10 @@ def test_the_default_box_stays_when_the_dataset_grows(tmp_path):
         add_shard(tmp_path, split, [[2.6]], with_masks=True)
     args = arguments(tmp_path, "--distill")
     pretend_made(args)
-    settings = plan_of(args).settings
+    settings = strategy_of(args).settings
     add_shard(tmp_path, "train", [[0.3], [0.4]], with_masks=True)
     add_shard(tmp_path, "train", [[0.3]])
-    assert plan_of(args).settings == settings != plan_of(replace(args, name="new")).settings
+    assert strategy_of(args).settings == settings != strategy_of(replace(args, name="new")).settings
 
 
 def test_a_box_file_needs_added_episodes_only_for_tracking(arm):
@@ -262,7 +263,7 @@ def test_a_box_file_needs_added_episodes_only_for_tracking(arm):
     args = arguments(arm, f"--boxes {path}")
     pretend_made(args)
     add_shard(arm, "test", [[0.5]])
-    assert plan_of(replace(args, distill=True)).settings.items() < read_json(arm / "arm/sam.json").items()
+    assert strategy_of(replace(args, distill=True)).settings.items() < read_json(arm / "arm/sam.json").items()
     with pytest.raises(UserError, match="has 1 boxes for the 2 episodes of test"):
         make_masks.main(args)
 
@@ -278,7 +279,7 @@ def test_a_box_file_needs_added_episodes_only_for_tracking(arm):
         make_masks.main(args)
 
 
-def default_plan(data_dir, carry="auto", made=None, begun=None):
+def default_strategy(data_dir, carry="auto", made=None, begun=None):
     datasets = make_masks.open_splits(arguments(data_dir, ""), "video")
     return from_own_masks(datasets, ["video"], carry, made or {}, begun or made, distill=True)
 
@@ -286,13 +287,13 @@ def default_plan(data_dir, carry="auto", made=None, begun=None):
 def test_distillation_keeps_the_box_on_every_episode_where_it_fits(tmp_path, capsys):
     for split in ("train", "test"):
         add_shard(tmp_path, split, [[2.6], [2.65], [2.55], [0.3]], with_masks=True)
-    box = make_masks.usual_box(Dataset(tmp_path, "arm", "train"), ["video"])
-    plan = default_plan(tmp_path)
-    assert not plan.marks and plan.settings == {"box": box.tolist()} and not capsys.readouterr().out
-    np.testing.assert_array_equal(plan.boxes["train"], [[box]] * 4)
+    box = usual_box(Dataset(tmp_path, "arm", "train"), ["video"])
+    strategy = default_strategy(tmp_path)
+    assert not strategy.prompts and strategy.settings == {"box": box.tolist()} and not capsys.readouterr().out
+    np.testing.assert_array_equal(strategy.boxes["train"], [[box]] * 4)
 
-    made = default_plan(tmp_path, "yes").settings
-    assert made["carried"] and default_plan(tmp_path, made=made).settings == made
+    made = default_strategy(tmp_path, "yes").settings
+    assert made["carried"] and default_strategy(tmp_path, made=made).settings == made
 
 
 def test_distillation_carries_the_default_prompt_where_start_poses_vary(tmp_path, capsys):
@@ -300,17 +301,17 @@ def test_distillation_carries_the_default_prompt_where_start_poses_vary(tmp_path
     add_shard(tmp_path, "train", [[0.2], [2.6]], with_masks=True)
     add_shard(tmp_path, "train", [[0.3], [0.4]])
     add_shard(tmp_path, "train", [[2.9], [1.0], [0.1]], with_masks=True)
-    carried = default_plan(tmp_path).settings
+    carried = default_strategy(tmp_path).settings
     assert carried["prompts"][0]["frame"] == "train:5:0" and "--carry no" in capsys.readouterr().out
-    boxed = default_plan(tmp_path, "no").settings
+    boxed = default_strategy(tmp_path, "no").settings
     assert boxed == {"box": carried["prompts"][0]["box"]}
 
     # What was begun with the box on every episode resumes so, unless that was tracking and it made nothing.
-    assert default_plan(tmp_path, begun=boxed | {"distilled": True}).settings == boxed
-    assert default_plan(tmp_path, begun=boxed).settings == carried
+    assert default_strategy(tmp_path, begun=boxed | {"distilled": True}).settings == boxed
+    assert default_strategy(tmp_path, begun=boxed).settings == carried
     add_shard(tmp_path, "train", [[1.2], [2.2], [2.4], [2.5]], with_masks=True)
     for made in (boxed, carried):
-        assert default_plan(tmp_path, made=made).settings == made != default_plan(tmp_path).settings
+        assert default_strategy(tmp_path, made=made).settings == made != default_strategy(tmp_path).settings
 
 
 @pytest.mark.parametrize(
@@ -334,10 +335,10 @@ def test_which_prompts_are_carried(tmp_path, render, flags, frame):
         write_arrays(tmp_path / "arm" / split / "00000.h5", arrays)
     meta = {"renders": [render], "image_size": SIZE, "action_dim": 0, "shards": {"train": 1, "test": 1}}
     write_json(tmp_path / "arm/meta.json", meta)
-    plan = plan_of(arguments(tmp_path, flags))
-    assert [str(marks.place) for marks in plan.marks] == ([frame] if frame else [])
+    strategy = strategy_of(arguments(tmp_path, flags))
+    assert [str(prompt.frame_id) for prompt in strategy.prompts] == ([frame] if frame else [])
     if render == "distractor" and not frame:
-        assert list(plan.settings) == ["box"]
+        assert list(strategy.settings) == ["box"]
 
 
 def test_boxes_and_clicks_belong_to_the_frame_before_them(arm):
@@ -345,8 +346,8 @@ def test_boxes_and_clicks_belong_to_the_frame_before_them(arm):
         "--box 0 0 40 40 --click 12 12 --box 10 10 20 20 --click 50 5 --negative-click 1 2 --frame=test:0:1 --seed 1"
     )
     args = arguments(arm, f"{flags} --box 1 1 2 2 3 3 4 4")
-    assert args.further_frames == (Flags("test:0:1", (1, 1, 2, 2, 3, 3, 4, 4)),)
-    first, _ = parse_marks(args.prompt_flags, make_masks.open_splits(args, "video"))
+    assert args.further_frames == (PromptArgs("test:0:1", (1, 1, 2, 2, 3, 3, 4, 4)),)
+    first, _ = parse_prompts(args.prompt_flags, make_masks.open_splits(args, "video"))
     large, small = (points[2:].tolist() for points in first.objects())
     assert large == [[50, 5, 1], [1, 2, 0]] and small == [[12, 12, 1], [1, 2, 0]]
 

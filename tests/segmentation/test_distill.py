@@ -173,7 +173,7 @@ def test_distillation_resumes_and_uses_neither_true_masks_nor_the_test_split(rea
 
 
 def test_several_boxes_give_the_union_of_their_masks(real_weights):
-    predictor = sam.load_predictor(None, 256, CPU)
+    predictor = weights.load_predictor(None, 256, CPU)
     frames = torch.full((2, 32, 32, 3), 60, dtype=torch.uint8)
     truth = torch.zeros(2, 32, 32, dtype=torch.bool)
     boxes = np.array([[[2, 2, 12, 12], [18, 18, 30, 30]], [[18, 2, 30, 12], [2, 18, 12, 30]]])
@@ -199,7 +199,7 @@ def test_show_boxes_draws_masks_only_with_a_prompt(real_weights, tmp_path):
 
 def test_command_line():
     assert make_masks.parse_args("--box 1 2 3 4 --env a --box 5 6 7 8".split()).box == (1, 2, 3, 4, 5, 6, 7, 8)
-    for flags, resolution in {"": 1024, "--distill": 512, "--distill --image-size 1024": 1024}.items():
+    for flags, resolution in {"": 1024, "--distill": 512, "--distill --resolution 1024": 1024}.items():
         assert make_masks.parse_args(flags.split()).resolution == resolution
 
 

@@ -21,7 +21,8 @@ import make_masks
 from common import advice
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_split
-from lamtools.segmentation import sam
+from lamtools.segmentation import sam, weights
+from lamtools.segmentation.prompts import usual_box
 from lamtools.segmentation.student import Student, save_student
 
 build_sam = pytest.importorskip("sam2.build_sam", reason="sam2 is not installed")
@@ -65,7 +66,7 @@ def write_set(folder: Path, files: dict[str, list[list[int]]], renders: list[str
 def package() -> nn.Module:
     """The package's predictor, with random weights for which the object is there in all frames."""
     torch.manual_seed(0)
-    config = build_sam.HF_MODEL_ID_TO_FILENAMES[sam.MODEL][0]
+    config = build_sam.HF_MODEL_ID_TO_FILENAMES[weights.MODEL][0]
     size = [f"++model.image_size={SIZE}"]
     predictor = build_sam.build_sam2_video_predictor(config, device="cpu", hydra_overrides_extra=size)
     predictor.obj_ptr_tpos_proj.weight.data *= 30  # else how long ago something was would hardly matter
@@ -96,7 +97,7 @@ def test_episodes_side_by_side_get_the_masks_of_the_package(package, checkpoint,
     episodes = [scene(length, seed)[0] for seed, length in enumerate((17, 6, 22))]
     expected = torch.cat([package_logits(package, frames, tmp_path / str(i)) for i, frames in enumerate(episodes)])
     assert expected.amin((1, 2)).max() < 0 < expected.amax((1, 2)).min()  # some of each picture is inside
-    predictor = sam.load_predictor(checkpoint, SIZE, CPU)
+    predictor = weights.load_predictor(checkpoint, SIZE, CPU)
     masks = sam.segment(predictor, episodes, np.tile(BOX, (3, 1)), side_by_side=2)
     certain = expected.abs() > 1e-5  # the others depend on rounding
     wrong = np.unpackbits(masks, axis=1).reshape(expected.shape) != (expected > 0).numpy()
@@ -105,7 +106,7 @@ def test_episodes_side_by_side_get_the_masks_of_the_package(package, checkpoint,
 
 @pytest.mark.slow
 def test_the_trackers_memory_does_not_grow_with_the_episode(checkpoint):
-    tracker = sam.Tracker(sam.load_predictor(checkpoint, SIZE, CPU), np.array([BOX]), SIZE, 20)
+    tracker = sam.Tracker(weights.load_predictor(checkpoint, SIZE, CPU), np.array([BOX]), SIZE, 20)
     memory = []
     for frame in scene(20, seed=0)[0]:
         tracker.step(torch.from_numpy(frame[None]))
@@ -115,7 +116,7 @@ def test_the_trackers_memory_does_not_grow_with_the_episode(checkpoint):
 
 def test_frames_are_resized_as_the_package_resizes_them(checkpoint):
     """Pillow calculates with whole numbers: some pixels differ by a level."""
-    tracker = sam.Tracker(sam.load_predictor(checkpoint, 128, CPU), np.array([BOX]), SIZE, 1)
+    tracker = sam.Tracker(weights.load_predictor(checkpoint, 128, CPU), np.array([BOX]), SIZE, 1)
     frame = scene(1, seed=0)[0][0]
     found = (tracker.prepare(torch.from_numpy(frame[None])) * tracker.std + tracker.mean)[0].movedim(0, -1) * 255
     difference = np.abs(found.numpy() - np.asarray(Image.fromarray(frame).resize((128, 128)), np.float32))
@@ -126,10 +127,10 @@ def test_weights_that_cannot_be_had_end_in_one_line(tmp_path, monkeypatch):
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", True)
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path))
     with pytest.raises(UserError, match=r"get it from https://\S+, and add --checkpoint model.safetensors"):
-        sam.load_predictor(None, SIZE, CPU)
+        weights.load_predictor(None, SIZE, CPU)
     torch.save({"model": {"other": torch.zeros(1)}}, tmp_path / "other.pt")
     with pytest.raises(UserError, match=r"other.pt does not hold the weights of .*; its file is sam2.1_hiera_tiny.pt"):
-        sam.load_predictor(tmp_path / "other.pt", SIZE, CPU)
+        weights.load_predictor(tmp_path / "other.pt", SIZE, CPU)
 
 
 FILES = {"train": [[3, 1], [2]], "test": [[2]]}
@@ -181,7 +182,7 @@ def test_a_render_is_added_later_under_the_same_name(checkpoint, tmp_path):
 
     make_masks.main(replace(args, render="both"))
     assert first == {path: path.stat().st_mtime_ns for path in first}
-    predictor = sam.load_predictor(checkpoint, SIZE, CPU)
+    predictor = weights.load_predictor(checkpoint, SIZE, CPU)
     for render in ("clean", "distractor"):
         dataset = Dataset(tmp_path, "cheetah-run", "train", render=render, mask_source="sam")
         expected = sam.segment(predictor, [dataset.load(f"{render}/observation")], np.array([BOX]), 1)
@@ -216,7 +217,7 @@ def test_estimates_count_the_boxes(tmp_path, monkeypatch):
 def test_the_usual_box_is_around_the_agent(tmp_path):
     write_set(tmp_path / "cheetah-run", FILES, ["clean", "distractor"])
     dataset = Dataset(tmp_path, "cheetah-run", "train")
-    assert make_masks.usual_box(dataset, ["clean", "distractor"]).tolist() == [10 - 2, 20 - 2, 34 + 2, 44 + 2]
+    assert usual_box(dataset, ["clean", "distractor"]).tolist() == [10 - 2, 20 - 2, 34 + 2, 44 + 2]
 
 
 def test_each_episode_of_recorded_videos_may_have_a_box(checkpoint, tmp_path):
@@ -229,7 +230,7 @@ def test_each_episode_of_recorded_videos_may_have_a_box(checkpoint, tmp_path):
     make_masks.main(replace(args, boxes=tmp_path / "boxes.json"))
     dataset = Dataset(tmp_path, "own", "train")
     frames = dataset.shards[1]["video/observation"]
-    predictor = sam.load_predictor(checkpoint, SIZE, CPU)
+    predictor = weights.load_predictor(checkpoint, SIZE, CPU)
     expected = sam.segment(predictor, [frames], np.array(boxes["train"][2:]), side_by_side=1)
     assert np.array_equal(dataset.open_files(".sam")[1]["video/mask"], expected)
 

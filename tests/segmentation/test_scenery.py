@@ -12,7 +12,7 @@ from common import media
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset
 from lamtools.segmentation import distill, quality, scenery, weights
-from lamtools.segmentation.marks import Place
+from lamtools.segmentation.frame_prompts import FrameId
 from lamtools.segmentation.teacher import Labels
 
 G1 = ROOT.parent / "shared/lerobot/g1-bottle"
@@ -32,8 +32,8 @@ def write(frames, starts, **arrays):
 
 def prepare(flags):
     args = make_masks.parse_args(f"--env d --device cpu --no-align --distill {flags}".split())
-    plan = make_masks.find_plan(args, make_masks.open_splits(args, "video"), ["video"])
-    return args, plan, make_masks.get_carriers(args, plan, ["video"])["video"]
+    strategy = make_masks.choose_strategy(args, make_masks.open_splits(args, "video"), ["video"])
+    return args, strategy, make_masks.get_carriers(args, strategy, ["video"])["video"]
 
 
 def test_only_parts_that_look_like_known_scenery_are_dropped():
@@ -74,12 +74,12 @@ def test_a_real_hand_that_enters_beside_its_idle_twin():
 
 def test_masks_resume_as_they_began_and_labels_are_not_shared():
     write(np.zeros((4, 8, 8, 3), np.uint8), [0, 2, 4])
-    args, plan, former = prepare("--box 1 1 5 5 --no-drop-scenery")
-    assert list(plan.settings) == ["carried", "prompts"]  # as releases wrote them
-    make_masks.begin(args, ["video"], plan.settings)
+    args, strategy, former = prepare("--box 1 1 5 5 --no-drop-scenery")
+    assert list(strategy.settings) == ["carried", "prompts"]  # as releases wrote them
+    make_masks.begin(args, ["video"], strategy.settings)
     Path("data/d/sam.video.pt").touch()
-    _, plan, resumed = prepare("--box 1 1 5 5")
-    assert plan.settings == read_json(Path("data/d/sam.json"))
+    _, strategy, resumed = prepare("--box 1 1 5 5")
+    assert strategy.settings == read_json(Path("data/d/sam.json"))
     assert former.digest() == resumed.digest() != prepare("--box 1 1 5 5 --name new")[2].digest()
 
 
@@ -102,8 +102,8 @@ def test_mistakes_with_empty_frames(flags, message):
     ("areas", "prompted", "warns"),
     [
         ([0, 4, 4, 30], [], False),  # the agent enters
-        ([4, 4, 4, 30], [Place("train", 0, 3)], False),  # the large mask is the prompted one
-        ([4, 4, 4, 30], [Place("train", 0, 0)], True),
+        ([4, 4, 4, 30], [FrameId("train", 0, 3)], False),  # the large mask is the prompted one
+        ([4, 4, 4, 30], [FrameId("train", 0, 0)], True),
     ],
 )
 def test_the_whole_agent_is_not_oversized(areas, prompted, warns):

@@ -12,8 +12,8 @@ import numpy as np
 from common.cli import UserError, read_json, write_json
 from common.data import Dataset
 from lamtools.segmentation.boxes import read_boxes
+from lamtools.segmentation.frame_prompts import FrameId, FramePrompt, parse_frame_id
 from lamtools.segmentation.labelling import MaskFile
-from lamtools.segmentation.marks import Marks, Place, parse_place
 from lamtools.segmentation.prompts import (
     Prompts,
     box_fits,
@@ -29,11 +29,11 @@ STAYS = "These masks were begun with the box on every first frame, and stay so; 
 
 
 @dataclass(frozen=True)
-class Plan:
-    """Either boxes on each episode's first frame, or marks on a few frames that SAM carries to the others."""
+class PromptStrategy:
+    """Either boxes on each episode's first frame, or prompts on a few frames that SAM carries to the others."""
 
-    boxes: Prompts  # with marks, those of the first frame: the fallback
-    marks: Sequence[Marks]
+    boxes: Prompts  # with prompts, those of the first frame: the fallback
+    prompts: Sequence[FramePrompt]
     settings: dict[str, Any]  # for NAME.json
 
 
@@ -41,34 +41,40 @@ def everywhere(boxes: np.ndarray, datasets: dict[str, Dataset]) -> Prompts:
     return {split: [boxes] * (len(dataset.episode_start) - 1) for split, dataset in datasets.items()}
 
 
-def per_episode(boxes: np.ndarray, datasets: dict[str, Dataset]) -> Plan:
-    prompts = everywhere(boxes, datasets)
-    return Plan(prompts, (), prompt_settings(prompts, per_episode=False))
+def per_episode(boxes: np.ndarray, datasets: dict[str, Dataset]) -> PromptStrategy:
+    by_episode = everywhere(boxes, datasets)
+    return PromptStrategy(by_episode, (), prompt_settings(by_episode, per_episode=False))
 
 
-def carried(marks: Sequence[Marks], datasets: dict[str, Dataset]) -> Plan:
-    settings = {"carried": True, "prompts": [each.settings() for each in marks]}
-    return Plan(everywhere(marks[0].boxes, datasets), marks, settings)
+def carried(prompts: Sequence[FramePrompt], datasets: dict[str, Dataset]) -> PromptStrategy:
+    settings = {"carried": True, "prompts": [each.settings() for each in prompts]}
+    return PromptStrategy(everywhere(prompts[0].boxes, datasets), prompts, settings)
 
 
-def from_marks(marks: Sequence[Marks], datasets: dict[str, Dataset], carry: str, begun: dict[str, Any]) -> Plan:
-    """The plan for the user's boxes and clicks. carry: auto, yes or no. begun: the content of NAME.json, if any."""
-    first = marks[0]
+def from_prompts(
+    prompts: Sequence[FramePrompt], datasets: dict[str, Dataset], carry: str, begun: dict[str, Any]
+) -> PromptStrategy:
+    """The strategy for the user's boxes and clicks. carry: auto, yes or no. begun: the content of NAME.json, if any."""
+    first = prompts[0]
     has_clicks = len(first.clicks) or len(first.negative_clicks)
-    only_boxes = len(marks) == 1 and first.place == Place("train", 0, 0) and not has_clicks
+    only_boxes = len(prompts) == 1 and first.frame_id == FrameId("train", 0, 0) and not has_clicks
     if carry == "no" and not only_boxes:
         raise UserError("--carry no puts --box on every episode's first frame; leave out --frame and the clicks")
     if carry == "yes" or not only_boxes:
-        return carried(marks, datasets)
+        return carried(prompts, datasets)
 
-    plan = per_episode(first.boxes, datasets)
+    strategy = per_episode(first.boxes, datasets)
     if datasets["train"].render != "video":
-        return plan
+        return strategy
     # Settings without `carried` are older than carrying.
-    if "carried" not in begun and begun.get("box") == plan.settings["box"]:
+    if "carried" not in begun and begun.get("box") == strategy.settings["box"]:
         print(STAYS)
-        return plan
-    return replace(plan, settings={"carried": False} | plan.settings) if carry == "no" else carried(marks, datasets)
+        return strategy
+    return (
+        replace(strategy, settings={"carried": False} | strategy.settings)
+        if carry == "no"
+        else carried(prompts, datasets)
+    )
 
 
 def should_carry(train: Dataset, boxes: np.ndarray, made: dict[str, Any], begun: dict[str, Any]) -> bool:
@@ -95,8 +101,8 @@ def from_own_masks(
     made: dict[str, Any],
     begun: dict[str, Any] | None = None,
     distill: bool = False,
-) -> Plan:
-    """The plan for a dataset with masks of its own. begun: the content of NAME.json; made: if something was made."""
+) -> PromptStrategy:
+    """The strategy for a dataset with its own masks. begun: the content of NAME.json; made: if something was made."""
     train = datasets["train"]
     boxes = default_boxes(train, renders)
     prompt = made.get("prompts", [made])[0]
@@ -111,33 +117,33 @@ def from_own_masks(
         return per_episode(boxes, datasets)
 
     if "frame" in prompt:  # an added episode may fit better
-        place = parse_place(prompt["frame"], datasets)
+        frame_id = parse_frame_id(prompt["frame"], datasets)
     else:
-        place = Place("train", int(np.nan_to_num(box_fits(train, boxes[0])).argmax()), 0)
-    return carried([Marks(place, boxes, np.empty((0, 2)), np.empty((0, 2)))], datasets)
+        frame_id = FrameId("train", int(np.nan_to_num(box_fits(train, boxes[0])).argmax()), 0)
+    return carried([FramePrompt(frame_id, boxes, np.empty((0, 2)), np.empty((0, 2)))], datasets)
 
 
-def from_file(path: Path, datasets: dict[str, Dataset], made: dict[str, Any], has_students: bool) -> Plan:
-    """The plan for a box file. NAME.json keeps the boxes of the episodes that it was begun with: runs compare it."""
+def from_file(path: Path, datasets: dict[str, Dataset], made: dict[str, Any], has_students: bool) -> PromptStrategy:
+    """The strategy for a box file. NAME.json keeps the boxes that it was begun with, since runs compare it."""
     size = datasets["train"].image_size
     episodes = {split: len(dataset.episode_start) - 1 for split, dataset in datasets.items()}
     recorded = {split: sum(key.startswith(f"box {split}/") for key in made) for split in datasets}
     if not any(recorded.values()):
         recorded = episodes
     try:
-        prompts = read_boxes(path, episodes, size)
+        by_episode = read_boxes(path, episodes, size)
     except UserError:
         if not has_students or recorded == episodes:
             raise
-        prompts = read_boxes(path, recorded, size)  # students need no boxes for added episodes
-    first = {split: boxes[: recorded[split]] for split, boxes in prompts.items()}
-    return Plan(prompts, (), prompt_settings(first, per_episode=True))
+        by_episode = read_boxes(path, recorded, size)  # students need no boxes for added episodes
+    first = {split: boxes[: recorded[split]] for split, boxes in by_episode.items()}
+    return PromptStrategy(by_episode, (), prompt_settings(first, per_episode=True))
 
 
-def keep_added_boxes(path: Path, plan: Plan, files: list[MaskFile]) -> None:
+def keep_added_boxes(path: Path, strategy: PromptStrategy, files: list[MaskFile]) -> None:
     """Records a box file's boxes for episodes that NAME.json does not know. UserError if a tracked one has changed."""
-    boxes = prompt_settings(plan.boxes, per_episode=True)
-    added = {key: box for key, box in boxes.items() if key not in plan.settings}
+    boxes = prompt_settings(strategy.boxes, per_episode=True)
+    added = {key: box for key, box in boxes.items() if key not in strategy.settings}
     recorded = read_json(path) if path.exists() else {}
     for dataset, number, file in files:
         first, end = dataset.episode_of(dataset.shard_start[number : number + 2])

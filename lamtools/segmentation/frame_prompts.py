@@ -1,4 +1,4 @@
-"""What a user marks on one frame of a dataset: boxes and clicks, and the objects that they describe to SAM."""
+"""The prompt of one frame of a dataset: its boxes and clicks, and the objects that they describe to SAM."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FIRST_FRAME = "train:0:0"
 NEGATIVE, POSITIVE, FIRST_CORNER, SECOND_CORNER = range(4)  # SAM's labels of points
 
 
-class Place(NamedTuple):
+class FrameId(NamedTuple):
     """A frame of a dataset. Episodes are counted within their split, so added shards do not move it."""
 
     split: str
@@ -36,7 +36,7 @@ class Place(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Flags:
+class PromptArgs:
     """A --frame and the numbers of the flags that follow it, not yet checked."""
 
     frame: str = FIRST_FRAME
@@ -47,10 +47,10 @@ class Flags:
 
 
 @dataclass(frozen=True)
-class Marks:
+class FramePrompt:
     """The prompt of one frame, in its pixels."""
 
-    place: Place
+    frame_id: FrameId
     boxes: np.ndarray  # float64 (K, 4)
     clicks: np.ndarray  # float64 (N, 2), on the agent
     negative_clicks: np.ndarray  # float64 (M, 2)
@@ -72,16 +72,16 @@ class Marks:
         return [np.array(points + negative) for points in objects if points]
 
     def settings(self) -> dict[str, Any]:
-        """As NAME.json holds them."""
+        """The prompt as NAME.json holds it."""
         given = {"box": self.boxes, "click": self.clicks, "negative_click": self.negative_clicks}
         points = {name: rows.ravel().tolist() for name, rows in given.items() if len(rows)}
-        return {"frame": str(self.place), **({"empty": True} if self.empty else points)}
+        return {"frame": str(self.frame_id), **({"empty": True} if self.empty else points)}
 
     def flags(self) -> str:
-        """As a command line gives them."""
+        """The prompt as a command line gives it."""
         given = {"--box": self.boxes, "--click": self.clicks, "--negative-click": self.negative_clicks}
         words = [" ".join([flag, *(f"{x:g}" for x in row)]) for flag, rows in given.items() for row in rows]
-        return " ".join([f"--frame {self.place}", *(["--empty"] if self.empty else words)])
+        return " ".join([f"--frame {self.frame_id}", *(["--empty"] if self.empty else words)])
 
 
 def as_numbers(flag: str, words: list[str] | None) -> tuple[float, ...] | None:
@@ -93,7 +93,7 @@ def as_numbers(flag: str, words: list[str] | None) -> tuple[float, ...] | None:
         raise UserError(f"{flag} {' '.join(words)}: expected numbers, separated by spaces") from error
 
 
-def split_flags(argv: list[str]) -> tuple[list[Flags], list[str]]:
+def split_flags(argv: list[str]) -> tuple[list[PromptArgs], list[str]]:
     """The boxes and clicks of a command line by the --frame before them (at least one entry), and its other words."""
     groups: list[list[str]] = [[]]
     for word in argv:
@@ -111,25 +111,25 @@ def split_flags(argv: list[str]) -> tuple[list[Flags], list[str]]:
         box = as_numbers("--box", given.box)
         click = as_numbers("--click", given.click)
         negative_click = as_numbers("--negative-click", given.negative_click)
-        frames.append(Flags(given.frame, box, click, negative_click, given.empty))
+        frames.append(PromptArgs(given.frame, box, click, negative_click, given.empty))
         rest += others
-    return frames[1:] if len(frames) > 1 and frames[0] == Flags() else frames, rest
+    return frames[1:] if len(frames) > 1 and frames[0] == PromptArgs() else frames, rest
 
 
-def parse_place(text: str, datasets: dict[str, Dataset]) -> Place:
+def parse_frame_id(text: str, datasets: dict[str, Dataset]) -> FrameId:
     match = re.fullmatch(r"(\w+):([0-9]+)(?::([0-9]+))?", text)
     if not match or match[1] not in datasets:
         raise UserError(f"--frame {text}: expected SPLIT:EPISODE or SPLIT:EPISODE:FRAME, such as train:3 or test:0:40")
-    place = Place(match[1], int(match[2]), int(match[3] or 0))
-    dataset = datasets[place.split]
+    frame_id = FrameId(match[1], int(match[2]), int(match[3] or 0))
+    dataset = datasets[frame_id.split]
     lengths = np.diff(dataset.episode_start)
-    if place.episode >= len(lengths):
+    if frame_id.episode >= len(lengths):
         raise UserError(f"--frame {text}: {dataset.folder} has episodes 0 to {len(lengths) - 1}")
-    if place.frame >= lengths[place.episode]:
+    if frame_id.frame >= lengths[frame_id.episode]:
         raise UserError(
-            f"--frame {text}: this episode of {dataset.folder} has frames 0 to {lengths[place.episode] - 1}"
+            f"--frame {text}: this episode of {dataset.folder} has frames 0 to {lengths[frame_id.episode] - 1}"
         )
-    return place
+    return frame_id
 
 
 def parse_clicks(flag: str, numbers: Sequence[float] | None, size: int) -> np.ndarray:
@@ -144,33 +144,37 @@ def parse_clicks(flag: str, numbers: Sequence[float] | None, size: int) -> np.nd
     return clicks
 
 
-def parse_marks(given: Sequence[Flags], datasets: dict[str, Dataset], allow_bare: bool = False) -> list[Marks]:
-    """The checked marks of each frame. allow_bare: accept frames without any, which are only to be drawn."""
+def parse_prompts(
+    given: Sequence[PromptArgs], datasets: dict[str, Dataset], allow_bare: bool = False
+) -> list[FramePrompt]:
+    """The checked prompt of each frame. allow_bare: accept frames without one, which are only to be drawn."""
     size = datasets["train"].image_size
-    frames: list[Marks] = []
+    frames: list[FramePrompt] = []
     for flags in given:
-        marks = Marks(
-            parse_place(flags.frame, datasets),
+        prompt = FramePrompt(
+            parse_frame_id(flags.frame, datasets),
             np.empty((0, 4)) if flags.box is None else parse_boxes(flags.box, size),
             parse_clicks("--click", flags.click, size),
             parse_clicks("--negative-click", flags.negative_click, size),
             flags.empty,
         )
-        if any(other.place == marks.place for other in frames):
-            raise UserError(f"--frame {flags.frame} is given twice; marks before any --frame are for {FIRST_FRAME}")
-        if marks.empty and marks.objects():
-            raise UserError(f"frame {marks.place} is --empty, but has a --box or --click; give each its own --frame")
-        if not (marks.empty or marks.objects()) and (len(marks.negative_clicks) or not allow_bare):
+        if any(other.frame_id == prompt.frame_id for other in frames):
+            raise UserError(f"--frame {flags.frame} is given twice; a prompt before any --frame is for {FIRST_FRAME}")
+        if prompt.empty and prompt.objects():
             raise UserError(
-                f"frame {marks.place} has no --box or --click; they come after the --frame they are for. "
+                f"frame {prompt.frame_id} is --empty, but has a --box or --click; give each its own --frame"
+            )
+        if not (prompt.empty or prompt.objects()) and (len(prompt.negative_clicks) or not allow_bare):
+            raise UserError(
+                f"frame {prompt.frame_id} has no --box or --click; they come after the --frame they are for. "
                 "If it does not show the agent, add --empty"
             )
-        frames.append(marks)
+        frames.append(prompt)
 
-    counts = {str(marks.place): len(marks.objects()) for marks in frames if marks.objects()}
-    if not counts and any(marks.empty for marks in frames):
+    counts = {str(prompt.frame_id): len(prompt.objects()) for prompt in frames if prompt.objects()}
+    if not counts and any(prompt.empty for prompt in frames):
         raise UserError("--empty needs another --frame that shows the agent, with a --box or --click")
     if len(set(counts.values())) > 1:
-        listed = ", ".join(f"{place} has {count}" for place, count in counts.items())
+        listed = ", ".join(f"{frame_id} has {count}" for frame_id, count in counts.items())
         raise UserError(f"every --frame needs the same objects, with their boxes in the same order: {listed}")
     return frames
