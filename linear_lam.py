@@ -16,39 +16,36 @@ import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Literal
+from typing import Any
 
 import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from common import evaluation, pictures
+from common import evaluation
 from common.arguments import validate_args
 from common.cli import UserError
 from common.command import parse_command
-from common.data import Batch, normalise, open_split, random_rows, shuffled
+from common.data import Batch, Dataset, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
 from common.masks import unpack_masks
-from common.run import Run, read_metrics, seed_update
-from common.run.flags import RunFlags
+from common.networks import initialize, orthogonal_init
+from common.run import Run, seed_update
+from common.run.flags import StageFlags
 from common.tasks import is_meta_world
-from common.training import Progress
+from common.training import Probes, Progress
 
 
 @dataclass
-class MethodArgs:
+class Args(StageFlags):
+    """LinearLAM's settings. --quick, --stages, --data-dir, --device, --track and the like are inherited."""
+
     env: str = "cheetah-run"
-    """task to train on, see common/tasks.py; or the name of a data set that import_data.py made"""
+    """task to train on, see common/tasks.py; or the name of a dataset that import_data.py made"""
     seed: int = 1
     """seed of the initial weights, the order of the data and the choice of labels"""
-    quick: bool = False
-    """small networks and a short schedule for a CPU with two cores; the code path stays the same"""
-    distractors: bool = True
-    """train and evaluate on the distractor render; --no-distractors takes the clean one"""
     mask_source: str = "gt"
     """gt: the simulator's masks of the agent; gt+object adds Meta-World's objects; sam: those of make_masks.py"""
-    stages: Literal["lam", "all"] = "all"
-    """lam: end after the latent action model and its NMSE; the same command with all goes on from there"""
     num_labels: tuple[int, ...] = (128_000,)
     """labelled transitions, drawn by whole episodes; several budgets train and evaluate a decoder each"""
     latent_dim: int = 16
@@ -63,16 +60,10 @@ class MethodArgs:
     """latent action model: updates; None: from --lam-epochs"""
     lam_lr: float = 3e-3
     """latent action model: peak learning rate"""
-    lam_clip: float = math.inf
-    """latent action model: largest norm of the gradient"""
     policy_epochs: float = 2
     """latent policy: passes over the train split"""
-    policy_updates: int | None = None
-    """latent policy: updates; None: from --policy-epochs"""
     policy_lr: float = 1e-3
     """latent policy: peak learning rate"""
-    policy_clip: float = math.inf
-    """latent policy: largest norm of the gradient"""
     decoder_updates: int = 2000
     """action decoder: updates"""
     decoder_lr: float = 1e-3
@@ -88,58 +79,20 @@ class MethodArgs:
     decoder_noise: float = 0.5
     """standard deviation of the noise on z while the action decoder trains; z's root mean square is about 1"""
 
-    probe_size: int = 10_000
-    """transitions per split in the linear probe during stage 1; the first and last probes take ten times as many"""
-    eval_episodes: int = 100
-    """episodes of the decoded policy on held-out backgrounds"""
-    eval_steps: int | None = None
-    """steps per episode; None: the task's"""
 
-    def __post_init__(self) -> None:
-        if min(self.offset, self.grid_size) < 1:
-            raise UserError("--offset and --grid-size take positive numbers")
-
-
-@dataclass
-class Args(RunFlags, MethodArgs):
-    """All flags: those above, then --data-dir, --device, --track and the like."""
-
-
-# What differs from the defaults above on each suite, with --quick, and with --quick on Distracting Meta-World.
-DCS: dict[str, Any] = {}
-DMW = {"policy_epochs": 4}
+# What differs from the defaults above on Distracting Meta-World (DMW), and with --quick.
+DMW: dict[str, Any] = {"policy_epochs": 4}
 QUICK: dict[str, Any] = {"batch_size": 32, "lam_updates": 600, "num_labels": (5000,), "probe_size": 1000}
 QUICK |= {"policy_scale": 1, "policy_updates": 1500, "policy_lr": 2e-3}
 QUICK |= {"eval_episodes": 4, "eval_envs": 2, "checkpoint_minutes": 1}
 QUICK_DMW: dict[str, Any] = {"eval_steps": 250}
 
 
-def schedule(args: Args, stage: str, step: int, updates: int) -> float:
-    """Learning rate of update `step` (from 0) of a stage, relative to its peak: cosine annealing."""
-    return 0.5 * (1 + math.cos(math.pi * step / updates))
-
-
 def defaults(env: str, quick: bool) -> Args:
     """The defaults for a task; the other arguments on the command line override them."""
     dmw = is_meta_world(env)
-    changes = (DMW if dmw else DCS) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
+    changes = (DMW if dmw else {}) | (QUICK if quick else {}) | (QUICK_DMW if dmw and quick else {})
     return replace(Args(), env=env, quick=quick, **changes)
-
-
-class ActionDecoder(nn.Sequential):
-    """Latent action (B, d_z) to action (B, action_dim): two hidden layers with ReLU."""
-
-    def __init__(self, latent_dim: int, action_dim: int, hidden_dim: int = 256) -> None:
-        layers = [nn.Linear(latent_dim, hidden_dim), nn.ReLU(), nn.Linear(hidden_dim, hidden_dim), nn.ReLU()]
-        super().__init__(*layers, nn.Linear(hidden_dim, action_dim))
-
-
-def orthogonal_init(module: nn.Module) -> None:
-    """Orthogonal weights and zero biases; for `nn.Module.apply`."""
-    if isinstance(module, (nn.Linear, nn.Conv2d, nn.ConvTranspose2d)):
-        nn.init.orthogonal_(module.weight)
-        if module.bias is not None:
-            nn.init.zeros_(module.bias)
 
 
 CURRENT = slice(0, 3)  # of a window of frames, which is t-2, t-1, t, then t+1; and for k > 1, t+k-2, t+k-1, t+k
@@ -205,11 +158,12 @@ class StridedEncoder(nn.Sequential):
         return super().forward(random_shift(random_overlay(x)) if self.training else x)
 
 
-class NoisyDecoder(ActionDecoder):
-    """Trains with noise on z, which acts like a ridge penalty: few labels cannot fit z's weak directions."""
+class ActionDecoder(nn.Sequential):
+    """An MLP that trains with noise on z, like a ridge penalty: few labels cannot fit z's weak directions."""
 
-    def __init__(self, latent_dim: int, action_dim: int, noise: float) -> None:
-        super().__init__(latent_dim, action_dim)
+    def __init__(self, latent_dim: int, action_dim: int, noise: float, hidden_dim: int = 256) -> None:
+        layers = [nn.Linear(latent_dim, hidden_dim), nn.ReLU(), nn.Linear(hidden_dim, hidden_dim), nn.ReLU()]
+        super().__init__(*layers, nn.Linear(hidden_dim, action_dim))
         self.noise = noise
 
     def forward(self, z: Tensor) -> Tensor:
@@ -219,7 +173,7 @@ class NoisyDecoder(ActionDecoder):
 def policy_and_decoder(args: Args, size: int, action_dim: int) -> tuple[Any, Any]:
     """The networks of stages 2 and 3; `TrainedRun` calls this too."""
     policy = StridedEncoder(3 * 3, args.policy_scale, size, args.latent_dim)
-    return policy, NoisyDecoder(args.latent_dim, action_dim, args.decoder_noise)
+    return policy, ActionDecoder(args.latent_dim, action_dim, args.decoder_noise)
 
 
 FIELDS = ["frames", "masks"]  # what of a batch `model_inputs` looks at
@@ -259,6 +213,18 @@ def predict_latents(policy: nn.Module, frames: Tensor) -> Tensor:
     return policy(normalise(frames[:, CURRENT]).flatten(1, 2))
 
 
+def policy_loss(policy: nn.Module, model: LatentActionModel, batch: Batch, args: Args) -> dict[str, Tensor]:
+    """Stage 2: behavior cloning of the frozen model's latent actions."""
+    with torch.no_grad():
+        z = encode(model, batch, args)
+    return {"loss": F.mse_loss(predict_latents(policy, batch["frames"]).float(), z.float())}
+
+
+def decoder_loss(decoder: nn.Module, batch: Batch) -> dict[str, Tensor]:
+    """Stage 3: regression from latent actions to the true ones."""
+    return {"loss": F.mse_loss(decoder(batch["z"]).float(), batch["action"])}
+
+
 def train(
     run: Run,
     args: Args,
@@ -268,7 +234,7 @@ def train(
     batches: Callable[..., Iterator[Batch]],
     probe: Callable[[], dict[str, Any]] = dict,
 ) -> None:
-    """Trains one stage to its end, from where it was saved last; AdamW at the rate of `schedule`.
+    """Trains one stage to its end, from where it was saved last; AdamW with cosine annealing.
 
     Args:
         stage: the word before a hyphen names its arguments: decoder-5000 has --decoder-updates, -lr and -clip.
@@ -288,7 +254,7 @@ def train(
     progress = Progress(run, args, stage, model, optimizer, updates, args.batch_size, probe)
     for step, batch in zip(progress.steps, batches(start=progress.start)):
         seed_update(args.seed, step)  # random numbers in a loss follow from the update, also after a kill
-        optimizer.param_groups[0]["lr"] = lr * schedule(args, stage, step, updates)
+        optimizer.param_groups[0]["lr"] = lr * 0.5 * (1 + math.cos(math.pi * step / updates))
         with autocast(device):
             logs = loss_fn(batch)
         optimizer.zero_grad()
@@ -299,17 +265,16 @@ def train(
     model.eval()
 
 
-def seed_networks(args: Args, size: int, action_dim: int) -> None:
-    """Seeds the initial weights, and skips a random number for each parameter of the paper's policy and decoder.
-
-    Released versions built those first, so this keeps the results of every seed.
-    """
-    narrow, wide = 16 * args.policy_scale, 32 * args.policy_scale
-    blocks = ((9, narrow), (narrow, wide), (wide, wide))
-    layers = [(9 * (before + 4 * after) + 4, after) for before, after in blocks]  # five convolutions each
-    layers += [(wide * (size // 8) ** 2, args.latent_dim), (args.latent_dim, 256), (256, 256), (256, action_dim)]
-    torch.manual_seed(args.seed)
-    torch.rand(sum((inputs + 1) * outputs for inputs, outputs in layers))
+def decode_policy(
+    run: Run, args: Args, count: int, policy: nn.Module, decoder: nn.Module, train_set: Dataset, test_set: Dataset
+) -> None:
+    """Stage 3: a decoder from the policy's latent actions to true ones, from `count` labels; then rollouts."""
+    device, t = next(policy.parameters()).device, train_set.labelled(count, args.seed)
+    z = evaluation.outputs(lambda batch: predict_latents(policy, batch["frames"]), train_set, ["frames"], t, device)
+    rows = {"z": z, "action": torch.from_numpy(train_set.rows["action"][t])}
+    batches = partial(random_rows, rows, batch_size=args.batch_size, seed=args.seed, device=device)
+    train(run, args, f"decoder-{count}", decoder, partial(decoder_loss, decoder), batches)
+    run.evaluate(count, lambda frames: decoder(predict_latents(policy, frames)), test_set)
 
 
 def report_overruled_epochs(args: Args, default: Args) -> None:
@@ -334,11 +299,10 @@ def main(args: Args) -> None:
     batches = partial(shuffled, train_set, batch_size=args.batch_size, seed=args.seed, device=device)
 
     # All networks begin here: later, their random numbers would depend on what a resumed run has left to do.
-    seed_networks(args, size, action_dim or 1)
+    torch.manual_seed(args.seed)
     policy, decoder = policy_and_decoder(args, size, action_dim or 1)  # without actions the decoder is never trained
     model = LatentActionModel(args, size, action_dim)
     train_set.offset = test_set.offset = args.offset
-    of_lam = partial(batches, FIELDS)
 
     # Scale z to a root mean square of about 1, however large and fast the agent is.
     changes = model.change(model_inputs(train_set.batch(train_set.some(500), None, FIELDS), args))
@@ -346,48 +310,17 @@ def main(args: Args) -> None:
     if not model.scale:
         raise UserError(f"{train_set.folder}: nothing moves inside the {args.mask_source} masks; are they empty?")
     for network in (policy, decoder, model):
-        network.apply(orthogonal_init).to(device, memory_format=torch.channels_last)  # type: ignore[call-overload]
+        initialize(network, orthogonal_init, device)
 
-    # Stage 1: a latent action model, from video alone; and how well a linear map reads the true actions from its own.
-    draw = partial(pictures.held_out, run.dir / "world_model.png", partial(world_model, model.eval(), args=args))
-    draw(test_set, FIELDS, device)  # of an untrained model: so that an error in it shows now, not after training
-    probe = partial(evaluation.probe, partial(encode, model, args=args), train_set, test_set, FIELDS, device)
-    run.once("untrained", partial(probe, most=10 * args.probe_size))
-    interim_probe = partial(probe, most=args.probe_size, control=False)
-    train(run, args, "lam", model, partial(lam_loss, model, args=args), of_lam, interim_probe)
-    run.once("trained", partial(probe, most=10 * args.probe_size))
-    draw(test_set, FIELDS, device)
-    pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
-    if args.stages == "lam":
-        run.close()
-        return
+    # Stage 1. A linear probe measures how well z holds the true actions, before, during and after it.
+    infer, rows = partial(encode, model, args=args), partial(world_model, model, args=args)
+    with Probes(run, model, infer, FIELDS, train_set, test_set, args.probe_size, rows) as probes:
+        train(run, args, "lam", model, partial(lam_loss, model, args=args), partial(batches, FIELDS), probes.interim)
 
-    # Stage 2: a policy that predicts those latent actions from the current frames alone.
-    def policy_loss(batch: Batch) -> dict[str, Tensor]:
-        with torch.no_grad():
-            z = encode(model, batch, args)
-        return {"loss": F.mse_loss(predict_latents(policy, batch["frames"]).float(), z.float())}
-
-    train(run, args, "policy", policy, policy_loss, partial(batches, {"frames", *FIELDS}))
-
-    # Stage 3: a small decoder to true actions, from a few labels; then the decoded policy acts on held-out backgrounds.
-    def decoder_loss(decoder: nn.Module, rows: Batch) -> dict[str, Tensor]:
-        return {"loss": F.mse_loss(decoder(rows["z"]).float(), rows["action"])}
-
-    def act(decoder: nn.Module, frames: Tensor) -> Tensor:
-        return decoder(predict_latents(policy, frames))
-
-    for count in run.budgets_left(args) if action_dim else ():
-        t, of_budget = train_set.labelled(count, args.seed), copy.deepcopy(decoder)
-        policy_output = partial(evaluation.outputs, lambda batch: predict_latents(policy, batch["frames"]))
-        rows = {
-            "z": policy_output(train_set, ["frames"], t, device),
-            "action": torch.from_numpy(train_set.rows["action"][t]),
-        }
-        of_rows = partial(random_rows, rows, batch_size=args.batch_size, seed=args.seed, device=device)
-        train(run, args, f"decoder-{count}", of_budget, partial(decoder_loss, of_budget), of_rows)
-        run.evaluate(count, partial(act, of_budget), test_set)
-    pictures.curves(run.dir / "curves.png", read_metrics(run.dir))
+    if args.stages == "all":
+        train(run, args, "policy", policy, partial(policy_loss, policy, model, args=args), partial(batches, FIELDS))
+        for count in run.budgets_left(args):
+            decode_policy(run, args, count, policy, copy.deepcopy(decoder), train_set, test_set)
     run.close()
 
 

@@ -49,7 +49,7 @@ class Args:
 
 def inputs(dataset: Dataset, t: np.ndarray) -> Tensor:
     """The agent at the sorted transitions t, and its change at the other offsets: (B, 3 offsets, size, size)."""
-    index = pose.shifted(dataset, t, OFFSETS)
+    index = dataset.around(t, OFFSETS)
     frames = dataset.read("frames", index).flatten(0, 1)
     masks = torch.from_numpy(np.unpackbits(dataset.read("masks", index).numpy())).view(frames.shape[:3])
     agent = (frames * pose.dilated(masks)[..., None]).movedim(-1, 1)

@@ -60,7 +60,7 @@ Labels = Literal["learned", LatentLabels, "IDM-laptop", "play", "play+ten", "alo
 class Args:
     task: Literal["push", "pick-and-place"] = "push"
     labels: tuple[Labels, ...] = ("learned", "alone", "true")
-    """what the policies clone. learned, pose, MaskLAM: actions inferred from ten labelled episodes by that code or z;
+    """what the policies clone. learned, MaskLAM: actions inferred from ten labelled episodes by that code or z;
     MaskLAM-laptop: by the z of the whole --laptop schedule, trained once for all seeds; IDM-laptop: by a supervised IDM
     with its encoder and masks; play: by the learned code from a minute of random play; alone: only the ten episodes;
     true: all true actions; MaskLAM-keypoints: as MaskLAM-laptop, with the recipe for recordings"""

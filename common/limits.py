@@ -53,11 +53,10 @@ TRAINING_RANGES = by_name(
     ("seed eval_seed", SEED),
     ("lam_updates policy_updates decoder_updates slots_updates idm_updates keypoints_updates", COUNT),
     ("lam_epochs policy_epochs idm_epochs", POSITIVE),
-    ("lam_lr policy_lr decoder_lr slots_lr idm_lr keypoints_lr", NOT_NEGATIVE),
+    ("lam_lr policy_lr decoder_lr slots_lr idm_lr", NOT_NEGATIVE),
     ("lam_clip policy_clip decoder_clip slots_clip idm_clip", Range(0, math.inf, excluded=(0,))),
     ("lam_warmup policy_warmup slots_warmup weight_decay lam_weight_decay idm_weight_decay", NOT_NEGATIVE),
     ("batch_size policy_batch_size slots_batch_size", Range(1, 2**16)),
-    ("keypoints_batch_size", Range(2, 2**16)),
     ("num_labels lam_labels flow_transitions probe_size eval_episodes log_every", COUNT),
     ("eval_steps", COUNT_OR_ZERO),
     ("eval_envs", PROCESSES),
@@ -68,7 +67,7 @@ TRAINING_RANGES = by_name(
     ("world_model_width lam_blocks dino_blocks num_slots grid_size keypoints_count", Range(1, 1024)),
     ("slot_iterations slots_starts raft_iterations", Range(1, 1000)),
     ("probe_folds", Range(2, 1000)),
-    ("relabel_rounds policy_switch_delay", Range(0, 1000)),
+    ("relabel_rounds", Range(0, 1000)),
     # Frames
     ("max_offset offset history clip_steps", Range(1, 1000)),
     ("lam_size idm_size", FRAME_SIZE),
@@ -80,10 +79,9 @@ TRAINING_RANGES = by_name(
     ("occlusion", Range(0, 0.75)),
     # Losses
     ("label_weight flow_weight similarity_weight predict_mask", NOT_NEGATIVE),
-    ("keypoints_width keypoints_coverage keypoints_consistency", NOT_NEGATIVE),
-    ("decoder_noise policy_noise policy_jitter", NOT_NEGATIVE),
+    ("decoder_noise", NOT_NEGATIVE),
     ("similarity_temperature flow_scale action_gain policy_max_length", POSITIVE),
-    ("target_rate policy_correction", FRACTION),
+    ("target_rate", FRACTION),
 )
 # The flags of all other scripts. They are apart, so that a copy of a method script can give these names to its own.
 TOOL_RANGES = by_name(

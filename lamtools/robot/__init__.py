@@ -1,1 +1,1 @@
-"""What only our additions need: action columns, inferred actions, pose codes, a frame's source, alignment, pauses."""
+"""What the three side scripts share: inferred actions, codes of the pose, alignment and pauses."""

@@ -11,7 +11,6 @@ from sklearn.model_selection import GroupKFold, cross_val_predict
 
 from common.data import Dataset
 from lamtools.robot import labels
-from lamtools.robot.pose import shifted
 
 OFFSETS = range(-6, 9)
 MAX_SAMPLES = 400
@@ -67,7 +66,7 @@ def estimate(dataset: Dataset, code: np.ndarray, labelled: np.ndarray) -> Offset
         groups = np.arange(len(t)) * labels.FOLDS // len(t)
     errors = {}
     for frames in OFFSETS:
-        before, now = code[shifted(dataset, t, (frames - 1, frames))].astype(np.float64).swapaxes(0, 1)
+        before, now = code[dataset.around(t, (frames - 1, frames))].astype(np.float64).swapaxes(0, 1)
         errors[Offset(frames, True)] = held_out_error(now, actions, groups, POSE_PENALTY)
         errors[Offset(frames, False)] = held_out_error(now - before, actions, groups, STEP_PENALTY)
     best = min(errors, key=errors.__getitem__)

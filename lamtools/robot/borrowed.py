@@ -20,7 +20,7 @@ import torch
 from common import action_columns, action_files
 from common.action_columns import Column
 from common.cli import UserError
-from common.data import Dataset
+from common.data import Dataset, consecutive_groups
 from common.tasks import get_task
 from lamtools.robot.aligned import Aligned
 from lamtools.robot.scene import Scene
@@ -210,6 +210,7 @@ class Joined(Dataset):
         self.borrowed = self.labelled_transitions[self.labelled_transitions >= self.shard_start[1]]
 
     def read(self, name: str, index: np.ndarray, pin: bool = False) -> torch.Tensor:
-        groups = np.split(index, np.searchsorted(index[:, 0], self.shard_start[1:-1]))
-        reads = zip(self.parts, self.shard_start, groups)
-        return torch.cat([part.read(name, rows - start, pin) for part, start, rows in reads if len(rows)])
+        groups = consecutive_groups(index[:, 0], self.shard_start)
+        return torch.cat(
+            [self.parts[part].read(name, index[here] - self.shard_start[part], pin) for part, here in groups]
+        )

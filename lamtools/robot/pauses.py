@@ -12,7 +12,6 @@ import numpy as np
 import scipy.ndimage
 
 from common.data import Dataset
-from lamtools.robot.pose import shifted
 
 RADIUS = 0.6  # of a usual step: an agent that stays this close to a pose is waiting there
 MIN_STEPS = 3
@@ -64,5 +63,5 @@ def worth_cloning(dataset: Dataset, is_paused: np.ndarray, switches: np.ndarray,
             count = min(len(rest), max(MIN_HOLD, round(HOLD_SHARE * len(moving))))
             is_kept[rest[np.linspace(0, len(rest) - 1, count).astype(np.int64)]] = True
     changes = 1 + np.flatnonzero((np.abs(np.diff(switches, axis=0)) > 0).any(1))  # an episode's last NaN is no change
-    is_kept[shifted(dataset, changes, range(steps))] = True
+    is_kept[dataset.around(changes, range(steps))] = True
     return is_kept

@@ -23,11 +23,6 @@ BATCH_SIZE = 16
 MAX_SAMPLES = 2000  # frames for the color statistics and the principal components
 
 
-def shifted(dataset: Dataset, t: np.ndarray, offsets: Sequence[int]) -> np.ndarray:
-    """The frames (N, offsets) that lie so many steps after each of t, or the nearest one of its episode."""
-    return dataset.around(t, offsets)
-
-
 def color_index(frames: Tensor) -> Tensor:
     """uint8 (..., 3) to int32 (...), a row of `palette`."""
     red, green, blue = (frames >> (8 - BITS)).unbind(-1)

@@ -7,6 +7,7 @@ import numpy as np
 import pandas as pd
 import pytest
 from common.robot import action_columns
+from pose_code import pose_code_only
 from research import edit, python
 
 import label_actions
@@ -106,6 +107,7 @@ def test_play_after_recalibration(case, zero, capsys, monkeypatch):
     for path in Path("play-actions").iterdir():
         pd.read_csv(path).add([zero - 20, 0]).to_csv(path, index=False)
     python("import_data.py videos play --name play --size 32 --masks play-masks --actions play-actions --workers 1")
-    label_actions.main(label_actions.Args("d", code="pose", labels_from=(Path("data/play"),)))
+    with pose_code_only():
+        label_actions.main(label_actions.Args("d", labels_from=(Path("data/play"),)))
     warnings = re.findall(r"data/play and data/d disagree on (\w+): .* by (\S+)\. ", capsys.readouterr().out)
     assert {name: float(offset) for name, offset in warnings} == pytest.approx({"shoulder": 20} if zero else {}, abs=2)

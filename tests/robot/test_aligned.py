@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 import tyro
 from checkout import SHARED, first_existing
+from pose_code import pose_code_only
 
 import import_data
 import keypoint_policy
@@ -87,13 +88,14 @@ def test_a_wrist_camera_is_named_and_its_frames_stay(tmp_path):
     assert train_set.read("frames", index).equal(stored[0].read("frames", index))
 
 
+@pose_code_only()
 def test_actions_are_inferred_as_well_after_a_bump_and_a_cloud(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(label_actions, "BLURS", (1 / 8,))
     monkeypatch.setattr(label_actions, "OFFSETS", ((1,),))
     desk.write(tmp_path, episodes(range(6)), episodes([10, 11], change=Change(KINDS, np.random.default_rng(0))))
 
     def error(name, **options):
-        label_actions.main(label_actions.Args("desk", name, data_dir=tmp_path, code="pose", **options))
+        label_actions.main(label_actions.Args("desk", name, data_dir=tmp_path, **options))
         return read_json(tmp_path / f"desk/actions-{name}.quality.json")["test_nmse"]
 
     assert error("aligned") < 0.08 < 0.5 < error("stored", align=False)
@@ -104,13 +106,14 @@ def test_actions_are_inferred_as_well_after_a_bump_and_a_cloud(tmp_path, monkeyp
         error("aligned", align=False)
 
 
+@pose_code_only()
 def test_borrowed_labels_are_aligned_too_and_refused_from_another_desk(tmp_path, monkeypatch):
     monkeypatch.setattr(label_actions, "BLURS", (1 / 8,))
     monkeypatch.setattr(label_actions, "OFFSETS", ((1,),))
     desk.write(tmp_path, episodes(range(3)), episodes([10, 11]))
     desk.write(tmp_path / "moved", episodes(range(3, 9), change=Change(KINDS, np.random.default_rng(0))), episodes([9]))
     desk.write(tmp_path / "other", episodes([3, 4], desk=1), episodes([9]))
-    args = label_actions.Args("desk", "moved", num_episodes=0, data_dir=tmp_path, code="pose")
+    args = label_actions.Args("desk", "moved", num_episodes=0, data_dir=tmp_path)
     label_actions.main(dataclasses.replace(args, labels_from=(tmp_path / "moved/desk",)))
     assert read_json(tmp_path / "desk/actions-moved.quality.json")["test_nmse"] < 0.2
     with pytest.raises(UserError, match="other/desk: most of its recordings show another scene"):

@@ -1,10 +1,6 @@
 """On recordings, a run says what z knows of each action column."""
 
-import os
 import re
-import shutil
-import subprocess
-import sys
 from pathlib import Path
 from unittest import mock
 
@@ -13,7 +9,6 @@ import pandas as pd
 import planted
 import pytest
 import torch
-from checkout import ROOT
 from PIL import Image
 from research import FAST, python, result
 
@@ -137,12 +132,10 @@ def test_a_run_that_is_stopped_in_the_report_gives_it_on_resuming(source):
 
 
 @pytest.mark.slow
-def test_a_copy_beside_extras_of_its_own_and_its_animation(source):
-    Path("extras.py").write_text("MINE = 1")
-    shutil.copy(ROOT / "masklam.py", "mine.py")
-    command = [sys.executable, "mine.py", *FAST.split(), "--data-dir", source / "data", "--variant", "x"]
-    subprocess.run(command, env=os.environ | {"PYTHONPATH": str(ROOT)}, check=True)
-    run = Path("runs/mine/d/x/seed1")
+@pytest.mark.usefixtures("real_figures")
+def test_the_figure_and_the_animation_of_a_run(source):
+    python(f"masklam.py {FAST} --data-dir {source}/data --variant x")
+    run = Path("runs/masklam/d/x/seed1")
     assert Image.open(run / "actions.png").width > 500
 
     joints.main(joints.Args(run, ("j*",)))

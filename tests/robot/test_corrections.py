@@ -74,23 +74,26 @@ def test_a_run_trains_on_corrections_and_whitened_keypoints(reaching, tmp_path):
     actions[t] = 20 * (points[t + 1] - points[t])[:, :2]
     points[:, 2] = points[:, 0] + 0.1 * points[:, 2]
 
-    def trained(name, **flags):
+    def trained(name):
         folders = {"data_dir": reaching.folder.parents[1], "runs_dir": tmp_path}
-        args = keypoint_policy.Args("reaching", variant=name, keypoints_count=2, policy_updates=20, **folders, **flags)
+        args = keypoint_policy.Args(env="reaching", variant=name, keypoints_count=2, policy_updates=20, **folders)
         with (
             mock.patch.object(keypoint_policy, "train_keypoints", return_value=points),
-            mock.patch.object(keypoint_policy.labels, "read", return_value=(actions, t)),
+            mock.patch.object(Dataset, "inferred_actions", return_value=(actions, t)),
             mock.patch.object(keypoint_policy, "train", wraps=keypoint_policy.train) as train,
         ):
             keypoint_policy.main(args)
         policy, _, load, _ = train.call_args.args[3:]
-        assert Controller(tmp_path / f"keypoint_policy/reaching/{name}/seed1")._act.whitening.equal(policy.whitening)
+        assert Controller(tmp_path / f"keypoint_policy/reaching/{name}/seed1")._act.network.whitening.equal(
+            policy.whitening
+        )
         policy.head = torch.nn.Identity()
         return (load(t)["action"].numpy() - actions[t]).std(), policy.act(points).T.corrcoef()[0, 2]
 
     change, correlation = trained("on")
     assert change > 0.03 and correlation < 0.7
-    change, correlation = trained("off", policy_correction=0)
+    with mock.patch.object(keypoint_policy, "velocity_dimensions", return_value=torch.zeros(2, dtype=torch.bool)):
+        change, correlation = trained("off")
     assert change == 0 and correlation > 0.9
 
 

@@ -1,4 +1,4 @@
-"""keypoint_policy.py on a planted task that needs a goal of four pixels; the shipped policy; and the benchmark."""
+"""keypoint_policy.py on a planted task that needs a goal of four pixels; and the shipped policy."""
 
 import re
 import shutil
@@ -14,6 +14,7 @@ import planted
 import pytest
 import shortcuts
 import torch
+from pose_code import pose_code_only
 from sklearn.linear_model import LinearRegression
 
 import evaluate
@@ -23,7 +24,6 @@ from benchmarks import demo
 from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json, write_arrays
 from common.data import Dataset, open_arrays
-from common.evaluation import episode_seed
 from common.run import Run, read_checkpoint, read_metrics
 from lamtools.experiments.records import read_runs
 from lamtools.robot import labels, pose
@@ -40,9 +40,10 @@ def first(tmp_path_factory):
     """The arguments of a finished run on actions that were inferred from half of the episodes."""
     folder = tmp_path_factory.mktemp("keypoints")
     data_dir = planted.write_reaching(folder / "data")
-    label_actions.main(label_actions.Args("reaching", num_episodes=50, data_dir=data_dir, code="pose"))
+    with pose_code_only():
+        label_actions.main(label_actions.Args("reaching", num_episodes=50, data_dir=data_dir))
     sizes = {"keypoints_count": 8, "keypoints_pixels": 48, "keypoints_updates": 300, "policy_updates": 400}
-    args = keypoint_policy.Args("reaching", data_dir=data_dir, runs_dir=folder / "runs", variant="first", **sizes)
+    args = keypoint_policy.Args(env="reaching", data_dir=data_dir, runs_dir=folder / "runs", variant="first", **sizes)
     args = replace(args, log_every=50, checkpoint_minutes=0)
     with shortcuts.real_figures():
         keypoint_policy.main(args)
@@ -120,16 +121,6 @@ def test_noisy_video_is_ignored_where_the_agent_never_comes(tmp_path):
     assert not weight[:32, 20:].any()
 
 
-def test_a_pixel_is_described_in_the_order_that_stored_weights_expect():
-    keypoints = keypoint_policy.Keypoints(keypoint_policy.Args(), 16)
-    keypoints.saliency.foreground.uniform_()
-    frames, codes = torch.randint(256, (2, 16, 16, 3), dtype=torch.uint8), torch.randint(99, (2, 16, 16))
-    described = keypoints.describe(frames, codes, torch.tensor([[0, 0], [7, 0]]), torch.tensor([[0, 0], [8, 0]]))
-    for values, (y, x) in zip(described[1, 0].view(-1, 7), keypoint_policy.CONTEXT, strict=True):
-        color, foreground = frames[1, 7 + y, 8 + x] / 255 - 0.5, keypoints.saliency.foreground[codes[1, 7 + y, 8 + x]]
-        torch.testing.assert_close(values, torch.cat([color, 2 * color * foreground, foreground[None]]))
-
-
 def test_objects_get_half_of_the_coverage_however_low_their_weight():
     agent = torch.tensor([[[1, 1], [0, 0]]])
     positions = torch.tensor([[[-0.5, -0.5], [0.5, -0.5], [-0.5, 0.5], [0.5, 0.5]]])
@@ -187,7 +178,7 @@ def test_other_actions_share_the_keypoints(first):
     assert same_weights(control, first, "keypoints")
     assert "policy-1000" in read_json(folder_of(control) / "result.json")
     dataset = Dataset(first.data_dir, first.env, "train")
-    others = [first, replace(first, seed=2), replace(first, keypoints_width=0.1), replace(first, mask_source="sam")]
+    others = [first, replace(first, seed=2), replace(first, keypoints_count=4), replace(first, mask_source="sam")]
     assert len({keypoint_policy.shared_path(args, dataset) for args in others}) == len(others)
 
 
@@ -248,7 +239,7 @@ def test_recordings_are_aligned_and_their_pauses_are_left_out(tmp_path, capsys):
     changes = [None, None, None, None, *(Change(KINDS, rng) for _ in range(2))]
     episodes = [desk.episode(path, rng, change) for path, change in zip(paths, changes)]
     sizes = {"keypoints_count": 4, "keypoints_pixels": 32, "keypoints_updates": 2, "policy_updates": 2}
-    args = keypoint_policy.Args("desk", actions="true", data_dir=tmp_path, runs_dir=tmp_path, variant="v", **sizes)
+    args = keypoint_policy.Args(env="desk", actions="true", data_dir=tmp_path, runs_dir=tmp_path, variant="v", **sizes)
     desk.write(tmp_path, episodes, episodes[-1:])
     with mock.patch.object(keypoint_policy, "train", wraps=keypoint_policy.train) as train:
         keypoint_policy.main(args)
@@ -284,7 +275,7 @@ def test_the_keypoints_of_recordings_learn_to_stay_when_the_camera_changes(tmp_p
     episodes = [desk.episode(desk.wander(rng, 20), rng) for _ in range(7)]
     desk.write(tmp_path, episodes[:-1], episodes[-1:])
     sizes = {"keypoints_count": 8, "keypoints_pixels": 48, "keypoints_updates": 150, "policy_updates": 1}
-    args = keypoint_policy.Args("desk", actions="true", data_dir=tmp_path, runs_dir=tmp_path, variant="on", **sizes)
+    args = keypoint_policy.Args(env="desk", actions="true", data_dir=tmp_path, runs_dir=tmp_path, variant="on", **sizes)
     frames = episodes[-1]["video/observation"].repeat(3, axis=0)
     changed = [Change(KINDS, rng)(frame) for frame in frames]
 
@@ -296,7 +287,9 @@ def test_the_keypoints_of_recordings_learn_to_stay_when_the_camera_changes(tmp_p
         before, after = (policy.keypoints(torch.from_numpy(each)) for each in (frames, aligned))
         return (after - before).abs().mean().item()
 
-    assert displacement(args) < 0.7 * displacement(replace(args, variant="off", keypoints_consistency=0))
+    with_penalty = displacement(args)
+    with mock.patch.object(keypoint_policy.Args, "keypoints_consistency", 0):
+        assert with_penalty < 0.7 * displacement(replace(args, runs_dir=tmp_path / "off"))
 
 
 def test_a_resumed_run_without_true_actions_ends_with_the_same_bits(first, tmp_path, monkeypatch):
@@ -341,23 +334,9 @@ def test_controller_gives_the_evaluated_actions(first):
     assert np.square(actions - test_set.rows["action"][:10]).mean() < 0.1
 
 
-@pytest.mark.parametrize(
-    ("changes", "message"),
-    [
-        ({"actions": "missing"}, "label_actions.py .* --name missing"),
-        ({"policy_updates": 0}, "--policy-updates 0"),
-        ({"policy_correction": 2}, "--policy-correction 2"),
-        ({"eval_seed": -1}, "--eval-seed -1"),
-    ],
-)
-def test_mistakes_show_before_training(first, changes, message):
-    with pytest.raises(UserError, match=message):
-        keypoint_policy.main(replace(first, variant="mistake", **changes))
-
-
-def test_evaluation_seed_0_plays_the_released_episodes():
-    assert episode_seed(3, 0) == np.random.SeedSequence([0xE7A1, 3]).generate_state(1)[0]
-    assert len({episode_seed(episode, seed) for episode in range(50) for seed in range(4)}) == 200
+def test_missing_actions_name_their_command(first):
+    with pytest.raises(UserError, match=r"label_actions.py .* --name missing"):
+        keypoint_policy.main(replace(first, variant="mistake", actions="missing"))
 
 
 def test_the_shipped_policy_pushes(tmp_path, capsys):

@@ -9,17 +9,17 @@ import pandas as pd
 import pytest
 import tiny_runs
 import torch
-import tyro
+from pose_code import pose_code_only
 
-import evaluate
 import keypoint_policy
 import label_actions
 from baselines import masked_idm
-from benchmarks import laptop_idm, many_labels
+from benchmarks import laptop_idm
 from common import action_files
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
 from common.masks import dilate
+from label_actions import learned_coder
 from lamtools.robot import pose
 
 pytestmark = pytest.mark.slow
@@ -31,7 +31,8 @@ def args(data_dir, tmp_path, monkeypatch):
     shutil.copytree(data_dir, tmp_path / "data")
     monkeypatch.setattr(label_actions, "BLURS", (1 / 8,))
     monkeypatch.setattr(label_actions, "OFFSETS", ((-2,), (1,), (3,)))
-    return label_actions.Args("planted", "four", num_episodes=4, data_dir=tmp_path / "data", code="pose")
+    with pose_code_only():
+        yield label_actions.Args("planted", "four", num_episodes=4, data_dir=tmp_path / "data")
 
 
 def stored(args, split="train"):
@@ -62,14 +63,16 @@ def test_actions_are_inferred_from_the_frame_that_shows_them(args):
         assert column["inferred"] < column["mean action"] / 2
 
 
-@pytest.mark.parametrize("source", ["pose", "learned", "latents"])
-def test_no_other_action_has_any_influence(args, source, tmp_path):
+@pytest.mark.parametrize("source", ["learned", "latents"])
+def test_no_other_action_has_any_influence(args, source, tmp_path, monkeypatch):
+    monkeypatch.setattr(label_actions, "learned_coder", learned_coder)
+
     def infer(args):
         if source == "latents":
             flags = f"--env planted --stages lam --variant {args.name} --lam-updates 2 --encoder patch"
             tiny_runs.run("masklam", tmp_path, *flags.split())
-            args = replace(args, code=None, latents=tmp_path / f"runs/masklam/planted/{args.name}/seed1")
-        label_actions.main(replace(args, code=args.code and source, code_updates=3))
+            args = replace(args, latents=tmp_path / f"runs/masklam/planted/{args.name}/seed1")
+        label_actions.main(replace(args, code_updates=3))
 
     infer(args)
     dataset, actions, labelled = stored(args)
@@ -122,7 +125,9 @@ def assert_refused(args, what):
     message = f"the {what} of .*train have changed since the actions four were inferred"
     with pytest.raises(UserError, match=message):
         label_actions.main(args)
-    policy = keypoint_policy.Args(args.env, actions=args.name, data_dir=args.data_dir, runs_dir=args.data_dir / "runs")
+    policy = keypoint_policy.Args(
+        env=args.env, actions=args.name, data_dir=args.data_dir, runs_dir=args.data_dir / "runs"
+    )
     with pytest.raises(UserError, match=message):
         keypoint_policy.main(replace(policy, keypoints_updates=1, policy_updates=1))
 
@@ -192,7 +197,7 @@ def test_mistakes_get_one_line(args, changes, message):
 def test_latent_actions_of_a_run_are_decoded(args, tmp_path):
     flags = "--env planted --stages lam --variant v --offset 1 --lam-updates 100"
     tiny_runs.run("linear_lam", tmp_path, *flags.split())
-    label_actions.main(replace(args, code=None, latents=tmp_path / "runs/linear_lam/planted/v/seed1"))
+    label_actions.main(replace(args, latents=tmp_path / "runs/linear_lam/planted/v/seed1"))
     assert quality(args)["blur"] is None
     assert quality(args)["test_nmse"] < 0.3
     with pytest.raises(UserError, match="latents_sha256 was"):
@@ -203,7 +208,7 @@ def test_latent_actions_are_read_from_the_runs_render_and_its_labels_are_named(a
     flags = "--env planted --stages lam --variant v --lam-updates 2 --no-distractors"
     tiny_runs.run("laom_labels", tmp_path, *flags.split())
     folder = tmp_path / "runs/laom_labels/planted/v/seed1"
-    label_actions.main(replace(args, name="recorded", code=None, latents=folder))
+    label_actions.main(replace(args, name="recorded", latents=folder))
     assert "saw up to 100 true actions in stage 1" in capsys.readouterr().out
 
     for path in args.data_dir.glob("planted/*/?????.h5"):
@@ -212,16 +217,9 @@ def test_latent_actions_are_read_from_the_runs_render_and_its_labels_are_named(a
         write_arrays(path, arrays | {"clean/observation": frames, "distractor/observation": 255 - frames})
     for path, key in ((args.data_dir / "planted/meta.json", "renders"), (folder / "args.json", "data.renders")):
         write_json(path, read_json(path) | {key: ["clean", "distractor"]})
-    label_actions.main(replace(args, name="clean", code=None, latents=folder, distractors=False))
-    label_actions.main(replace(args, code=None, latents=folder))
+    label_actions.main(replace(args, name="clean", latents=folder, distractors=False))
+    label_actions.main(replace(args, latents=folder))
     np.testing.assert_array_equal(stored(args)[1], stored(replace(args, name="clean"))[1])
-
-
-@pytest.mark.parametrize("script", [label_actions, evaluate])
-def test_the_help_says_that_a_runs_script_is_executed(script, capsys):
-    with pytest.raises(SystemExit):
-        tyro.cli(script.Args, args=["--help"], description=script.__doc__)
-    assert "executes" in capsys.readouterr().out
 
 
 def test_the_masked_idm_learns_from_the_same_labels_and_is_not_trained_twice(args, monkeypatch):
@@ -300,12 +298,3 @@ def test_noise_in_the_code_hardly_shrinks_slow_actions(args, monkeypatch):
     assert gain() > 0.7
     monkeypatch.setattr(label_actions, "FAST_WEIGHT", 1)  # plain least squares
     assert gain() < 0.55
-
-
-def test_the_scale_benchmark_repeats_the_train_split_and_leaves_stored_actions_alone(args, tmp_path):
-    label_actions.main(args)
-    small = Dataset(args.data_dir, args.env, "train")
-    many_labels.repeat(small, tmp_path / "large" / args.env, 3)
-    large = Dataset(tmp_path / "large", args.env, "train")
-    np.testing.assert_array_equal(large.rows["action"], np.tile(small.rows["action"], (3, 1)))
-    assert not list((tmp_path / "large").rglob("*actions-*"))

@@ -3,11 +3,13 @@
 import shutil
 from dataclasses import replace
 from pathlib import Path
+from unittest import mock
 
 import flying
 import numpy as np
 import pandas as pd
 import pytest
+from pose_code import pose_code_only
 
 import evaluate
 import keypoint_policy
@@ -16,10 +18,11 @@ from common import action_columns
 from common.action_columns import Column
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
+from label_actions import learned_coder
 from lamtools.robot import borrowed, coverage, learned_code
 from trained.control import Controller
 
-ARGS = label_actions.Args("task", align=False, code="pose")
+ARGS = label_actions.Args("task", align=False)
 PLAY = Path("data/play")
 BORROWING = replace(ARGS, labels_from=(PLAY,))
 
@@ -29,6 +32,12 @@ def small_search(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(label_actions, "BLURS", (1 / 8,))
     monkeypatch.setattr(label_actions, "OFFSETS", ((1,),))
+    with pose_code_only():
+        yield
+
+
+def learning():
+    return mock.patch.object(label_actions, "learned_coder", learned_coder)
 
 
 def inferred(args):
@@ -47,26 +56,27 @@ def motion_nmse(actions, true):
 @pytest.mark.slow
 def test_the_learned_code_holds_far_from_the_labelled_poses():
     true = flying.write(Path("data/task"), labelled=6)
-    learned = inferred(replace(ARGS, code=None, name="learned", code_updates=200))
+    with learning():
+        learned = inferred(replace(ARGS, name="learned", code_updates=200))
     assert motion_nmse(learned, true) < min(0.25, motion_nmse(inferred(ARGS), true) / 2)
 
 
-def test_stored_actions_keep_their_code():
+@learning()
+def test_a_rerun_learns_the_same_code():
     flying.write(Path("data/task"), train=4, labelled=3)
-    before = inferred(ARGS)
-    assert "code" not in read_json(Path("data/task/actions-inferred.json"))  # as in earlier versions
+    args = replace(ARGS, code_updates=2)
+    before = inferred(args)
     Path("data/task/train/00000.actions-inferred.h5").unlink()
-    np.testing.assert_array_equal(inferred(replace(ARGS, code=None)), before)
-    with pytest.raises(UserError, match="code was None, is learned"):
-        label_actions.main(replace(ARGS, code="learned"))
+    np.testing.assert_array_equal(inferred(args), before)
 
-    for path in Path("data/task").glob("*/*.actions-inferred.h5"):  # their settings alone choose nothing
-        path.unlink()
-    learned = replace(ARGS, code=None, code_updates=2)
-    before = inferred(learned)
-    assert read_json(Path("data/task/actions-inferred.json"))["code"] == "learned"
-    Path("data/task/train/00000.actions-inferred.h5").unlink()
-    np.testing.assert_array_equal(inferred(learned), before)
+
+def test_joined_datasets_are_read_in_any_order():
+    flying.write(Path("data/task"), train=2, labelled=2, length=5)
+    flying.write(PLAY, train=2, labelled=2, length=5, seed=1)
+    own, play = (Dataset(Path("data"), name, "train") for name in ("task", "play"))
+    frames = np.concatenate([dataset.load("video/observation") for dataset in (own, play)])
+    index = np.array([[14], [3], [20], [0]])
+    np.testing.assert_array_equal(borrowed.Joined(own, [play]).read("frames", index), frames[index])
 
 
 @pytest.mark.slow
@@ -78,7 +88,7 @@ def test_a_policy_from_videos_without_any_action_and_play(capsys):
     assert motion_nmse(inferred(replace(BORROWING, export=Path("out"))), true) < 0.3
     assert list(pd.read_csv("out/train/00000.csv").columns[2:]) == ["dx", "dy", "dz", "grip"]
 
-    args = keypoint_policy.Args("task", variant="v", align=False, keypoints_updates=2, policy_updates=2)
+    args = keypoint_policy.Args(env="task", variant="v", align=False, keypoints_updates=2, policy_updates=2)
     with pytest.raises(UserError, match="no labelled transitions to clone"):
         keypoint_policy.main(replace(args, labelled_only=True))
     keypoint_policy.main(args)
@@ -97,7 +107,8 @@ def test_fingers_are_learned_from_play_where_the_parts_miss_them(monkeypatch):
     monkeypatch.setattr(label_actions, "CODE_DIM", 4)
     true = flying.write(Path("data/task"))
     flying.write(PLAY, train=40, labelled=40, seed=1)
-    actions = inferred(replace(BORROWING, code="learned", code_updates=600))
+    with learning():
+        actions = inferred(replace(BORROWING, code_updates=600))
     assert np.nanmean(np.abs(actions - true)[:, 3] / 2) < 0.03
 
 

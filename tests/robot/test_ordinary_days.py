@@ -7,6 +7,7 @@ import numpy as np
 import pandas as pd
 import pytest
 import tyro
+from pose_code import pose_code_only
 
 import import_data
 import keypoint_policy
@@ -29,17 +30,19 @@ def cases(tmp_path, monkeypatch):
 def small_search(monkeypatch):
     monkeypatch.setattr(label_actions, "BLURS", (1 / 8, 1 / 16))
     monkeypatch.setattr(label_actions, "OFFSETS", label_actions.OFFSETS[:2])
+    with pose_code_only():
+        yield
 
 
 def bring(flags):
     import_data.main(tyro.cli(import_data.Source, args=f"{flags} --name d --workers 1".split()))
 
 
-def second_day_errors(code="pose"):
+def second_day_errors():
     """The RMSE in degrees of the second day's exported shoulder and elbow angles."""
     bring(FIRST)
     bring("videos day2 --add --masks day2-masks")
-    label_actions.main(label_actions.Args("d", export=Path("inferred"), code=code))
+    label_actions.main(label_actions.Args("d", export=Path("inferred")))
     errors = [
         (pd.read_csv(Path("inferred", path.name)) - pd.read_csv(path))[["shoulder", "elbow"]].dropna()
         for path in Path("day2-truth").iterdir()
@@ -49,21 +52,14 @@ def second_day_errors(code="pose"):
 
 def train():
     label_actions.main(label_actions.Args("d", code_updates=300))
-    keypoint_policy.main(keypoint_policy.Args("d", variant="v", keypoints_updates=400, policy_updates=2000))
+    keypoint_policy.main(keypoint_policy.Args(env="d", variant="v", keypoints_updates=400, policy_updates=2000))
 
 
 @pytest.mark.usefixtures("small_search")
-@pytest.mark.parametrize(
-    ("case", "code"),
-    [
-        ("camera_bumped", "pose"),
-        ("darker_day", "pose"),
-        ("camera_bumped", "learned"),
-    ],
-)
-def test_the_second_day_gets_the_actions_that_it_would_have_without_the_change(cases, case, code, capsys):
+@pytest.mark.parametrize("case", ["camera_bumped", "darker_day"])
+def test_the_second_day_gets_the_actions_that_it_would_have_without_the_change(cases, case, capsys):
     getattr(cases, case)(Path())
-    errors = second_day_errors(code)
+    errors = second_day_errors()
     assert "warning" not in capsys.readouterr().out
     assert (errors < [1.9, 7.5]).all()  # unchanged, 1.2 and 6.0
 
@@ -81,8 +77,8 @@ def test_another_aspect_ratio_is_named(cases, capsys):
 def test_a_log_of_joint_states_is_said_to_hold_no_motion(cases, capsys):
     cases.action_is_state(Path())
     bring(FIRST)
-    label_actions.main(label_actions.Args("d", code_updates=300))
-    keypoint_policy.main(keypoint_policy.Args("d", actions="true", keypoints_updates=1, policy_updates=1))
+    label_actions.main(label_actions.Args("d"))
+    keypoint_policy.main(keypoint_policy.Args(env="d", actions="true", keypoints_updates=1, policy_updates=1))
     lines = capsys.readouterr().out.splitlines()
     assert sum("hold no motion" in line and "--action-shift that is larger by 1" in line for line in lines) == 3
     assert "hold no motion" in lines[-1]

@@ -73,7 +73,9 @@ def test_a_keypoint_policy_sends_both_stages_and_its_keypoints(finished, tmp_pat
     data_dir = planted.write_reaching(tmp_path / "data")
     sizes = {"keypoints_count": 4, "keypoints_pixels": 16, "keypoints_updates": 3, "policy_updates": 2}
     folders = {"data_dir": data_dir, "runs_dir": tmp_path / "runs", "variant": "tracked"}
-    keypoint_policy.main(keypoint_policy.Args("reaching", actions="true", track=True, log_every=1, **sizes, **folders))
+    keypoint_policy.main(
+        keypoint_policy.Args(env="reaching", actions="true", track=True, log_every=1, **sizes, **folders)
+    )
 
     (tracked,) = finished
     folder = tmp_path / "runs/keypoint_policy/reaching/tracked/seed1"
