@@ -22,7 +22,7 @@ torch.set_num_threads(1)
 os.environ["NUMBA_DISABLE_JIT"] = "1"
 
 LONGEST = ("test_methods.py", "test_losses.py", "test_simulators.py", "test_keypoint_policy.py", "test_make_dataset.py")
-LONGEST = ("test_compatibility.py", "test_compile.py", "test_whole_plan.py", *LONGEST)
+LONGEST = ("test_compile.py", "test_whole_plan.py", *LONGEST)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

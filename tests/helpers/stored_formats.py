@@ -1,5 +1,6 @@
 """The datasets and runs that earlier releases stored; see tests/stored/README.md."""
 
+import os
 import runpy
 import shlex
 import sys
@@ -13,7 +14,7 @@ from checkout import ROOT
 from common import arguments
 
 LEGACY = ("89433e0", "9e298c7")  # these need `import_data.py legacy`
-FORMATS = ("09d9169",)
+FORMATS = ("b38537d", "a532457", "6f4c371", "83420d9", "a304826", "49c9b9c", "09d9169")
 MARKER = Path("a-saved-script-was-executed")
 
 
@@ -21,6 +22,9 @@ def unpack(name: str, folder: Path) -> Path:
     """Unpacks an archive. Each saved Python file gets a first line that creates MARKER in the folder."""
     with tarfile.open(ROOT / f"tests/stored/{name}.tar.xz") as archive:
         archive.extractall(folder, filter="data")
+        for member in archive:
+            if nanoseconds := member.pax_headers.get("mtime_ns"):
+                os.utime(folder / member.name, ns=(int(nanoseconds),) * 2)
     for path in folder.rglob("*.py"):
         code = path.read_text().replace("from __future__ import annotations\n", "")  # it would have to come first
         path.write_text(f"open({str(folder / MARKER)!r}, 'w').close()\n{code}")

@@ -1,12 +1,13 @@
 """Makes the archive of one stored format with the code of a clean checkout. README.md describes its content.
 
-PYTHONPATH=.:tests/helpers python tests/stored/make_fixture.py CHECKOUT
+PYTHONPATH="$PWD:$PWD/tests/helpers" python tests/stored/make_fixture.py CHECKOUT
 """
 
 import contextlib
 import importlib
 import json
 import os
+import re
 import runpy
 import shutil
 import subprocess
@@ -33,10 +34,20 @@ METHODS = {
     "laom_labels": "--head-dim 8 --lam-labels 12",
     "laof": "--world-model-width 2 --raft-iterations 1 --raft-checkpoint raft.pth",
     "lapo_slots": "--slots-updates 2 --slot-dim 8 --renderer-dim 8 --lam-dim 8 --lam-labels 12 --offset 2 "
-    "--dino-model test_vit --dino-weights random --dino-image-size 32",
+    "--pca-components 4 --dino-model test_vit --dino-weights random --dino-image-size 32",
 }
 PATTERN = np.random.default_rng(0).integers(-127, 128, 1021) / 64
 UNFINISHED = f"masklam --quick {METHOD} --probe-size 4 --mask-source mine --variant unfinished --checkpoint-minutes 0"
+
+LEGACY_METHODS = {
+    "lapo": "--decoder-dim 8 --no-distractors",
+    "masklam": "--mask-source mine",
+    "laom_labels": "--head-dim 8",
+    "laof": METHODS["laof"],
+    "lapo_slots": "--slot-updates 2 --slot-dim 8 --renderer-dim 8 --lam-dim 8 --offset 2 --dino-model test_vit "
+    "--dino-image-size 32 --dino-weights pretrained --dino-checkpoint dino.pth",
+}
+IMPORTS = json.loads(Path(__file__).with_name("imports.json").read_text())
 
 
 def save(path, array):
@@ -62,13 +73,49 @@ def write_inputs():
         save(f"masks/{clip}.npy", np.unpackbits(episode["video/mask"]).reshape(-1, 32, 32) > 0)
 
 
+def write_sources(commit):
+    """The inputs of IMPORTS."""
+    import h5py
+    import import_inputs as inputs
+    from import_inputs import ACTIONS, FRAMES, T
+
+    rng = np.random.default_rng(0)
+    if commit == "a532457":
+        inputs.write_videos(Path("videos"), 3)
+        for take in range(3):
+            save(f"floats/take{take}.npy", np.float32(rng.normal(3, (0.1, 20), (T, 2))))
+            save(f"ids/take{take}.npy", np.array([2, 7, 5, 2] * 3))  # --stride 2 never takes the 5
+            save(f"buttons/take{take}.npy", rng.integers(0, 2, (T, 3)))
+            save(f"idle/take{take}.npy", np.c_[ACTIONS, rng.normal(0, 1e-17, T)])
+            with h5py.File(inputs.new(Path(f"aloha/episode_{take}.hdf5")), "w") as file:
+                jpegs = np.array([inputs.encoded(frame, "jpeg") for frame in FRAMES])
+                file.update({"observations/images/top": jpegs, "action": np.c_[ACTIONS, np.ones(T)]})
+        inputs.write_lerobot(Path("lerobot"))
+        demo = {"obs/agentview_rgb": FRAMES, "obs/depth": np.float32(FRAMES[..., :1]), "actions": ACTIONS}
+        inputs.write_demos(Path("libero.hdf5"), [demo] * 3, macros_image_convention="opengl", bddl_file_name="task")
+    if commit == "6f4c371":
+        for name, count in {"day1": 3, "day2": 2, "copied": 2}.items():
+            inputs.write_videos(Path(name), count)
+        inputs.write_depth_maps(Path("near"), 700)
+        for take in (2, 3):
+            shutil.copy("day1/take0.mp4", f"copied/take{take}.mp4")
+        lagging = np.c_[np.arange(T) / 7, ACTIONS]
+        np.savetxt(inputs.new(Path("lagging/take0.csv")), lagging, "%g", ",", header="time,x,y", comments="")
+        for take in range(3):
+            save(f"actions/take{take}.npy", ACTIONS + take)
+
+
 def pack(commit):
     def anonymous(member):
+        if member.name.startswith("imports/"):  # an import knows its sources by their exact times
+            member.pax_headers = {"mtime_ns": str(os.stat(member.name).st_mtime_ns)}
         return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
 
     def is_figure(path):
         return path.suffix == ".png" and path.parts[0] in ("data", "runs")
 
+    for path in Path("runs").rglob("result.json"):  # some releases recorded the script's absolute path
+        path.write_text(re.sub(r"python /\S*/(\w+)\.py", r"python -m \1", path.read_text()))
     shutil.rmtree("runs/keypoints", ignore_errors=True)
     paths = [path for path in Path().rglob("*") if path.is_file() and path.suffix not in (".pyc", ".gif")]
     paths = [path for path in paths if path.name != "raft.pth" and not is_figure(path)]
@@ -130,9 +177,9 @@ def take_shortcuts():
 def write_runs(since):
     for script, flags in METHODS.items():
         command(f"{script} --quick {METHOD} --probe-size 4 {flags} --variant paper")
-        if since("49c9b9c") or (since("83420d9") and script in ("lapo", "masklam")):
+        if since("83420d9"):
             flags += " --slots-starts 2" * (script == "lapo_slots" and since("09d9169"))
-            flags += " --flow-transitions 4" * (script == "laof")
+            flags += " --flow-transitions 4" * (script == "laof" and since("a304826"))
             command(f"{script} --laptop {METHOD} --probe-size 4 --policy-batch-size 16 {flags} --variant laptop")
     command(f"masklam --env robot --quick {METHOD} --probe-size 4 --num-labels 8 12 --variant paper")
     if since("a532457"):
@@ -140,8 +187,11 @@ def write_runs(since):
         command(f"baselines.bc --quick {BASELINE} --variant paper")
         command(f"baselines.idm --quick {BASELINE} --idm-updates 2 --variant paper")
     if since("6f4c371"):
-        command("label_actions --env robot --num-episodes 4" + " --code-updates 2" * since("a304826"))
+        command("label_actions --env robot --num-episodes 4" + " --code-updates 2" * since("83420d9"))
         command(f"keypoint_policy --env robot {SHORT} --keypoints-updates 3 --keypoints-pixels 16 --variant paper")
+    if since("83420d9"):
+        command(f"baselines.bc --laptop {BASELINE} --policy-batch-size 16 --variant laptop")
+        command(f"baselines.idm --laptop {BASELINE} --policy-batch-size 16 --idm-updates 2 --variant laptop")
     if since("09d9169"):
         laptop = f"--laptop {METHOD} --probe-size 4 --policy-batch-size 16"
         command(f"lapo --env robot {laptop} --no-warp --max-offset 1 --history 1 --clip-steps 1 --variant no-warp")
@@ -149,8 +199,6 @@ def write_runs(since):
             name = flags.partition(" ")[0].strip("-") or "laptop"
             command(f"masklam --env robot {laptop} {flags} --variant {name}")
         command(f"masklam --env robot --quick {METHOD} --probe-size 4 --fdm-reduction 2 --variant fdm-reduction")
-        command(f"baselines.bc --laptop {BASELINE} --policy-batch-size 16 --variant laptop")
-        command(f"baselines.idm --laptop {BASELINE} --policy-batch-size 16 --idm-updates 2 --variant laptop")
         command("label_actions --env robot --num-episodes 4 --code pose --name pose")
 
 
@@ -243,6 +291,36 @@ def write_release(commit):
             expected |= outputs(folder)
     expected |= write_unfinished()
     np.savez("expected.npz", **expected)
+    for name, lines in IMPORTS.get(commit, {}).items():
+        with contextlib.chdir("imports"):
+            for line in lines.split(";"):
+                command(f"import_data {line} --name {name} --workers 1")
+
+
+def write_legacy(commit):
+    """These releases stored the latent actions of each run in its folder, so there is no expected.npz."""
+    import timm
+    import torch
+
+    weights = timm.create_model("test_vit", img_size=32).state_dict()
+    shutil.move("mine", "cheetah-run")
+    Path("mine").mkdir()
+    shutil.move("cheetah-run", "mine")
+    command(f"{DATASET} --workers 1 --backgrounds clips --episodes-per-shard 2")
+    command("make_masks --import mine --name mine")
+    flags = f"--quick {METHOD} --clips-dir clips"
+    with planting_weights():
+        torch.save({"model": weights}, "dino.pth")
+        torch.save(weights, "dino.pth")
+        for script, own in LEGACY_METHODS.items():
+            command(f"{script} {flags} {own}")
+        if commit == "89433e0":
+            command(f"masklam {flags} --input-mask --no-mask-channel --seed 2")
+        else:
+            command("import_data videos clips --name robot --size 32 --fps 10 --actions actions --masks masks")
+            command("import_data videos clips --name plain --size 16")
+            command(f"masklam {flags} --env robot --num-labels 8 12 --max-offset-seconds 0.2 --probe-at 1 2")
+            command(f"lapo {flags} --env plain --stages lam")
 
 
 def write_with_checkout(commit):
@@ -252,15 +330,19 @@ def write_with_checkout(commit):
     take_shortcuts()
     torch.manual_seed(0)
     torch.save(raft_small().state_dict(), "raft.pth")
-    write_release(commit)
+    write_legacy(commit) if commit in LEGACY else write_release(commit)
 
 
 def main(checkout):
     commit = subprocess.check_output(["git", "-C", checkout, "rev-parse", "--short=7", "HEAD"], text=True).strip()
     program = f"import runpy; runpy.run_path({__file__!r})['write_with_checkout']({commit!r})"
     program = f"import sys; sys.path[0] = {str(checkout)!r}; {program}"
-    with contextlib.chdir(tempfile.mkdtemp()):
+    with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder):
         write_inputs()
+        if commit in IMPORTS:
+            Path("imports").mkdir()
+            with contextlib.chdir("imports"):
+                write_sources(commit)
         subprocess.run([sys.executable, "-c", program], env=os.environ | {"PYTHONPATH": str(checkout)}, check=True)
         pack(commit)
 

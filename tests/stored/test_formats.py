@@ -6,6 +6,7 @@ import shutil
 import tarfile
 from pathlib import Path
 
+import h5py
 import numpy as np
 import pytest
 from checkout import ROOT
@@ -25,7 +26,8 @@ UNFINISHED = Path("runs/masklam/cheetah-run/unfinished/seed1")
 def finished_runs(commit: str) -> list[Path]:
     with tarfile.open(ROOT / f"tests/stored/{commit}.tar.xz") as archive:
         results = [Path(name) for name in archive.getnames() if name.endswith("/result.json")]
-    return [path.parent for path in results if path.parent != UNFINISHED]
+    runs = [path.parent for path in results if path.parent != UNFINISHED]
+    return [run for run in runs if commit != "a532457" or run.parts[1] not in ("bc", "idm")]  # it could load neither
 
 
 def name_of(value: object) -> str:
@@ -33,6 +35,9 @@ def name_of(value: object) -> str:
 
 
 EACH_FORMAT = pytest.mark.parametrize("stored", FORMATS, indirect=True)
+OLDER_ONES_SLOW = pytest.mark.parametrize(
+    "stored", [*(pytest.param(commit, marks=pytest.mark.slow) for commit in FORMATS[:-1]), FORMATS[-1]], indirect=True
+)
 RUNS = [(commit, run) for commit in FORMATS for run in finished_runs(commit)]
 
 
@@ -54,9 +59,9 @@ def copy_of(run: Path, runs_dir: Path) -> Path:
     return shutil.copytree(run, runs_dir / run.relative_to("runs"))
 
 
-def flags_of(run: Path) -> str:
+def command_of(run: Path) -> str:
     """The command that made a run, without `python -m`."""
-    return read_json(run / "result.json")["stages"]["lam"]["command"].removeprefix("python -m ")
+    return next(iter(read_json(run / "result.json")["stages"].values()))["command"].removeprefix("python -m ")
 
 
 @EACH_FORMAT
@@ -73,6 +78,45 @@ def test_datasets_and_masks(stored):
             masks = [np.load(path) for path in sorted(Path("mine", split, render).iterdir())]
             packed = dataset.read("masks", np.arange(dataset.episode_start[-1])[:, None]).numpy()
             np.testing.assert_array_equal(np.unpackbits(packed), np.ravel(masks))
+
+
+@EACH_FORMAT
+def test_the_commands_of_datasets_and_masks_make_only_what_is_missing(stored, tmp_path):
+    data_dir = shutil.copytree("data", tmp_path / "data")
+    masks = data_dir / "cheetah-run/test/00000.mine.h5"
+    before = {path: path.read_bytes() for path in data_dir.rglob("*.*") if path.suffix in (".h5", ".json")}
+    masks.unlink()
+    sizes = "--image-size 16 --episode-length 6 --train-transitions 18 --test-transitions 12"
+    command(f"make_dataset --quick {sizes} --workers 1 --backgrounds synthetic --data-dir {data_dir}")
+    command(f"make_masks --import mine --name mine --data-dir {data_dir}")
+    for path, content in before.items():
+        assert path.name.endswith(".quality.json") or path.read_bytes() == content, path
+
+
+@pytest.mark.parametrize(
+    ("stored", "flags"),
+    [("6f4c371", ""), *((commit, "--code-updates 2") for commit in FORMATS[3:]), ("09d9169", "--name pose")],
+    indirect=["stored"],
+)
+def test_inferred_actions_are_read_and_exported(stored, flags, tmp_path):
+    """Those of 6f4c371, and those by the name of pose, come from the pose code alone."""
+    name = "pose" if "pose" in flags else "inferred"
+    train_set = Dataset(Path("data"), "robot", "train")
+    actions, labelled = train_set.inferred_actions(name)
+    with h5py.File(f"data/robot/train/00000.actions-{name}.h5") as file:
+        np.testing.assert_array_equal(actions, file["action"])
+    np.testing.assert_array_equal(actions[labelled], train_set.rows["action"][labelled])
+    assert len(labelled) == 24
+
+    data_dir = shutil.copytree("data", tmp_path / "data")
+    line = f"label_actions --env robot --num-episodes 4 {flags} --data-dir {data_dir}"
+    command(f"{line} --export {tmp_path / 'exported'}")
+    assert len([*tmp_path.glob("exported/*.csv")]) == 10
+    np.testing.assert_array_equal(Dataset(data_dir, "robot", "train").inferred_actions(name)[0], actions)
+    if "--code-updates" not in flags:
+        (data_dir / f"robot/test/00000.actions-{name}.h5").unlink()
+        with pytest.raises(UserError, match=r"code was None, is learned.* another --name"):
+            command(line)
 
 
 @pytest.mark.parametrize(("stored", "run"), RUNS, indirect=["stored"], ids=name_of)
@@ -92,7 +136,7 @@ def test_a_run_gives_the_outputs_of_its_release(stored, run):
         np.testing.assert_allclose([*map(controller, frames)], outputs["controls"], rtol=1e-4, atol=1e-3)
 
 
-@EACH_FORMAT
+@OLDER_ONES_SLOW
 def test_the_tools_read_a_run(stored, tmp_path, capsys):
     run = copy_of(MASKLAM, tmp_path / "runs")
     result = read_json(run / "result.json")
@@ -112,19 +156,24 @@ def test_the_tools_read_a_run(stored, tmp_path, capsys):
     assert f"{result['trained']['nmse']:.3f}" in capsys.readouterr().out
 
 
-@EACH_FORMAT
-def test_the_command_of_a_finished_run_leaves_it_alone(stored, tmp_path, capsys):
-    run = copy_of(MASKLAM, tmp_path)
+@pytest.mark.parametrize(
+    ("stored", "run"),
+    [(commit, run) for commit, run in RUNS if commit == FORMATS[-1] or run.parts[1] in ("masklam", "keypoint_policy")],
+    indirect=["stored"],
+    ids=name_of,
+)
+def test_the_command_of_a_finished_run_leaves_it_alone(stored, run, tmp_path, capsys):
+    run = copy_of(run, tmp_path)
     before = {path: path.read_bytes() for path in [run / "result.json", *run.glob("*.pt")]}
-    command(f"{flags_of(run)} --runs-dir {tmp_path}")
+    command(f"{command_of(run)} --runs-dir {tmp_path}")
     assert "is finished" in capsys.readouterr().out
     assert {path: path.read_bytes() for path in before} == before
 
 
-@EACH_FORMAT
+@OLDER_ONES_SLOW
 def test_an_unfinished_run_resumes_with_the_flag_that_its_refusal_names(stored, tmp_path):
     run = copy_of(UNFINISHED, tmp_path)
-    line = f"{flags_of(run)} --runs-dir {tmp_path}"
+    line = f"{command_of(run)} --runs-dir {tmp_path}"
     with pytest.raises(UserError, match="--accept-new-code"):
         command(line)
     command(f"{line} --accept-new-code")

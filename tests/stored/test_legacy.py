@@ -1,29 +1,26 @@
-"""The converter, on datasets and runs that 9e298c7 and 89433e0 write during the test."""
+"""The converter, on the datasets and runs that 9e298c7 and 89433e0 stored."""
 
 import contextlib
 import json
 import shutil
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import h5py
 import numpy as np
-import old_versions
 import pandas as pd
 import pytest
-import torch
-from common.envs import make_test_env
+from stored_formats import LEGACY, MARKER, command, unpack
 
-import export_latents
-import make_figures
-from common import evaluation
 from common.cli import UserError, write_json
-from common.data import Dataset, open_split
+from common.data import Dataset
+from common.run.metrics import read_metrics
+from common.sim.envs import make_test_env
 from lamtools.migrate.legacy import Legacy, convert
+from trained.inference import TrainedRun
 
-BOTH = pytest.mark.parametrize("commit", ["9e298c7", "89433e0"])
+BOTH = pytest.mark.parametrize("commit", LEGACY)
 
 
 def modified(folder: Path) -> dict[Path, int]:
@@ -44,12 +41,14 @@ def into(target: Path, source: Path) -> Legacy:
 
 
 @pytest.fixture(scope="module")
-def old(tmp_path_factory) -> Path:
-    """Holds a checkout of each commit, with its data and runs."""
+def old(tmp_path_factory):
+    """Holds the data and runs of each commit."""
     folder = tmp_path_factory.mktemp("old")
-    for commit in ("9e298c7", "89433e0"):
-        old_versions.write(commit, folder / commit)
-    return folder
+    for commit in LEGACY:
+        unpack(commit, folder / commit)
+    with contextlib.chdir(folder / "9e298c7"):  # a run names dino.pth
+        yield folder
+    assert not [*folder.glob(f"*/{MARKER}")]
 
 
 @pytest.fixture(scope="module")
@@ -64,7 +63,9 @@ def new(old, tmp_path_factory) -> Path:
     return folder
 
 
-def check_dataset(old: Path, new: Path, commit: str, split: str) -> None:
+@BOTH
+@pytest.mark.parametrize("split", ["train", "test"])
+def test_simulated_dataset_and_masks(old, new, commit, split):
     for render in ("clean", "distractor"):
         dataset = Dataset(new / commit / "data", "cheetah-run", split, render=render, mask_source="mine")
         masks = [np.load(path) for path in sorted((old / commit).glob(f"mine/*/{split}/{render}/*.npy"))]
@@ -80,14 +81,6 @@ def check_dataset(old: Path, new: Path, commit: str, split: str) -> None:
             assert [dataset.meta["clips"][split][number] for number in shard["background"]] == list(clips)
 
 
-@pytest.mark.slow
-@BOTH
-@pytest.mark.parametrize("split", ["train", "test"])
-def test_simulated_dataset_and_masks(old, new, commit, split):
-    check_dataset(old, new, commit, split)
-
-
-@pytest.mark.slow
 def test_rollouts_use_the_held_out_clips(old, new):
     dataset = Dataset(new / "9e298c7/data", "cheetah-run", "test")
     with contextlib.closing(make_test_env(dataset.meta, "distractor", old / "9e298c7/clips", None)) as env:
@@ -96,7 +89,6 @@ def test_rollouts_use_the_held_out_clips(old, new):
     assert observation["distractor/observation"].shape == dataset.load("distractor/observation").shape[1:]
 
 
-@pytest.mark.slow
 def test_imported_dataset(old, new):
     table = pd.read_csv(new / "9e298c7/data/robot/episodes.csv")
     assert sorted(table.recording) == list(range(10))
@@ -110,75 +102,53 @@ def test_imported_dataset(old, new):
         np.testing.assert_array_equal(np.unpackbits(dataset.load("video/mask")[frames]), masks.ravel())
 
 
-def check_run(old: Path, new: Path, commit: str, script: str) -> None:
+@BOTH
+@pytest.mark.parametrize("script", ["lapo", "masklam", "laom_labels", "laof", "lapo_slots"])
+def test_run_keeps_its_numbers_and_latent_actions(old, new, commit, script, capsys):
     source = find_run(old / commit, script)
     run = find_run(new / commit, script)
-    row = make_figures.read_run(run)
-    metrics = result_of(source)["metrics"]
-    assert row["nmse"] == metrics["eval/nmse"]
-    assert row["nmse untrained"] == metrics["eval/nmse_untrained"]
-    assert row["return"] == metrics["eval/return"]
-    assert row["normalised_data"] == metrics["eval/normalised_dataset"]
-    assert {f"converted from {commit}", "labels=12", "lam-updates=3"} <= set(row["notes"])
-    assert ("decoder-dim=8" in row["notes"]) == (script == "lapo")
+    result, metrics = result_of(run), result_of(source)["metrics"]
+    assert result["trained"]["nmse"] == metrics["eval/nmse"]
+    assert result["untrained"]["nmse"] == metrics["eval/nmse_untrained"]
+    assert result["policy-12"]["return"] == metrics["eval/return"]
+    assert result["policy-12"]["normalised_data"] == metrics["eval/normalised_dataset"]
+    assert result["converted_from"] == commit and "lam-updates=3" in result["difference"]
+    assert ("decoder-dim=8" in result["difference"]) == (script == "lapo")
+    command(f"make_figures --compare {run}")
+    assert f"{metrics['eval/nmse']:.3f}" in capsys.readouterr().out
     if (commit, script) == ("89433e0", "lapo_slots"):
         assert not (run / "lam.pt").exists()
         return
-    module, args, model, size = export_latents.load_run(run, "cpu")
-    dataset = open_split(args, "test", module.FIELDS)
-    dataset.offset = getattr(args, "offset", 1)
-    encode = partial(module.encode, model, args=args)
-    z = evaluation.outputs(encode, dataset, module.FIELDS, dataset.transitions, torch.device("cpu"))
+    command(f"export_latents {run} --device cpu")
+    z = np.load(run / "latents/cheetah-run/test.npz")["z"]
     tolerance = 5e-3 if script == "lapo_slots" else 1e-4  # its slots were cached as float16
     np.testing.assert_allclose(z, np.load(source / "latents.npz")["z"], atol=tolerance)
-    policy = module.Encoder(9, args.policy_scale, size, args.latent_dim)
-    policy.load_state_dict(torch.load(run / "policy.pt")["model"])
+    if script != "lapo":  # its decoder has a width that is no longer offered
+        assert TrainedRun(run, "cpu").actions(np.zeros((2, 16, 16, 3), np.uint8)).shape == (2, 6)
 
 
-@pytest.mark.slow
-@BOTH
-@pytest.mark.parametrize("script", old_versions.METHODS)
-def test_run_keeps_its_numbers_and_latent_actions(old, new, commit, script):
-    check_run(old, new, commit, script)
-
-
-@pytest.mark.slow
-def test_one_dataset_and_one_run(tmp_path):
-    commit = "9e298c7"
-    source = old_versions.write(commit, tmp_path / "old" / commit, "masklam")
-    convert(into(tmp_path / "new" / commit, source))
-    check_dataset(tmp_path / "old", tmp_path / "new", commit, "train")
-    check_run(tmp_path / "old", tmp_path / "new", commit, "masklam")
-
-
-@pytest.mark.slow
 def test_first_input_mask_is_not_the_papers_ablation(new):
     (run,) = new.glob("89433e0/runs/masklam/*/*/seed2")
-    row = make_figures.read_run(run)
-    assert row["settings"] == {"no-mask-channel"}
-    assert "input-only-mask=True" in row["notes"]
-    _, args, _, _ = export_latents.load_run(run, "cpu")
-    assert args.input_mask
+    flags = result_of(run)["difference"].split("_")
+    assert "input-only-mask=True" in flags and "input-mask" not in flags
+    assert TrainedRun(run, "cpu").args.input_mask
 
 
-@pytest.mark.slow
 def test_runs_on_imported_data(old, new):
     run = find_run(new / "9e298c7", "masklam", "robot")
-    row = make_figures.read_run(run)
-    decoders = result_of(find_run(old / "9e298c7", "masklam", "robot"))["decoders"]
-    assert {policy["labels"]: policy["open_loop"] for policy in row["policies"]} == {
-        decoder["num_labels"]: decoder["errors"]["policy"] for decoder in decoders
-    }
-    assert [point["samples"] for point in row["curve"]] == [4, 8]
-    assert "max-offset=2" in row["settings"]
+    result, decoders = result_of(run), result_of(find_run(old / "9e298c7", "masklam", "robot"))["decoders"]
+    assert [result[f"policy-{labels}"]["open_loop"] for labels in (8, 12)] == [
+        decoder["errors"]["policy"] for decoder in sorted(decoders, key=lambda decoder: decoder["num_labels"])
+    ]
+    assert [line["step"] for line in read_metrics(run) if "nmse" in line] == [1, 2]
+    assert result["args"]["max_offset"] == 2
 
     run = find_run(new / "9e298c7", "lapo", "plain")
-    export_latents.main(export_latents.Args(run, device="cpu"))
+    command(f"export_latents {run} --device cpu")
     expected = np.load(find_run(old / "9e298c7", "lapo", "plain") / "latents/train.npz")
     np.testing.assert_allclose(np.load(run / "latents/plain/train.npz")["z"], expected["z"], atol=1e-4)
 
 
-@pytest.mark.slow
 def test_resume_writes_only_what_is_missing(old, tmp_path):
     args = into(tmp_path, old / "9e298c7")
     convert(args)
@@ -193,7 +163,6 @@ def test_resume_writes_only_what_is_missing(old, tmp_path):
     assert kept.items() <= modified(tmp_path).items()
 
 
-@pytest.mark.slow
 def test_failures_are_listed_and_the_rest_is_converted(old, tmp_path):
     source = tmp_path / "old"
     for name in ("data", "runs"):
@@ -220,10 +189,10 @@ def test_failures_are_listed_and_the_rest_is_converted(old, tmp_path):
     for cause, line in zip(causes, str(error.value).splitlines(), strict=True):
         assert cause in line
     assert len(Dataset(tmp_path / "data", "cheetah-run", "train").transitions) == 18
-    assert set(make_figures.read_runs(tmp_path / "runs").script) == {"laom_labels", "lapo", "masklam", "own"}
+    converted = {result_of(path.parent)["script"] for path in tmp_path.glob("runs/*/*/*/*/result.json")}
+    assert converted == {"laom_labels", "lapo", "masklam", "own"}
 
 
-@pytest.mark.slow
 def test_nothing_is_overwritten(old, new):
     before = modified(old) | modified(new)
     args = into(new / "9e298c7", old / "89433e0/data")
