@@ -1,10 +1,12 @@
 """Saving figures."""
 
+import numpy as np
 import pytest
 from shortcuts import FIGURES
 
 from common import pictures
 from common.cli import UserError
+from common.masks import iou
 
 
 @pytest.mark.parametrize("name", ["figure.foo", "figure"])
@@ -30,3 +32,11 @@ def test_numbered_stages_share_the_panels_of_their_curves(monkeypatch):
         "slots loss": ["slots"],
         "decoder-500 loss": ["decoder-500"],
     }
+
+
+def test_iou_of_packed_and_bool_masks():
+    masks, others = np.zeros((2, 3, 4, 4), bool)
+    masks[:2, :2] = others[0, 1:] = True
+    assert iou(masks, others).tolist() == [4 / 16, 0, 1]
+    assert iou(*(np.packbits(each.reshape(3, -1), axis=1) for each in (masks, others))).tolist() == [4 / 16, 0, 1]
+    assert iou(masks, others, slack=2).tolist() == [6 / 18, 2 / 10, 1]

@@ -25,8 +25,7 @@ def run(script, preset, task, flags="", updates=2, sizes=NARROW):
     changes |= {name: updates for name in vars(default) if name.endswith("_updates")}
     changes |= {name: 8 for name in ("policy_batch_size", "flow_transitions") if vars(default).get(name)}
     default = dataclasses.replace(default, env="planted", **changes)
-    with mock.patch("common.run.warn_of_unapplied_preset"):  # earlier releases refuse another task's preset
-        module.main(tyro.cli(module.Args, default=default, args=flags.split()))
+    module.main(tyro.cli(module.Args, default=default, args=flags.split()))
 
 
 if __name__ == "__main__":

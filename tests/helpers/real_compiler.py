@@ -2,7 +2,7 @@
 
     PYTHONPATH=. python tests/helpers/real_compiler.py [SCRIPT...]
 
-Too slow for CI. RAFT has random weights and one iteration, since the compiler unrolls them.
+Too slow for CI. RAFT has random weights and one iteration.
 """
 
 import contextlib

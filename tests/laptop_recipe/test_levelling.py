@@ -1,19 +1,15 @@
 """--level-frames undoes the camera's roll, and --action-gain scales the policy's actions."""
 
 import copy
-import dataclasses
 import importlib
-import runpy
 from unittest import mock
 
 import h5py
 import numpy as np
-import old_versions
 import planted
 import pytest
 import tiny_runs
 import torch
-from checkout import ROOT
 from preset_runs import METHODS
 
 import masklam
@@ -23,7 +19,7 @@ from common.data import Dataset
 from common.masks import unpack_masks
 from common.sim.distractors import DistractorConfig
 from common.sim.envs import make_env
-from laptop_recipe import cloning, flags, levelling, presets
+from laptop_recipe import cloning, flags, levelling
 from laptop_recipe.foreground import color_bins
 from trained.control import Controller
 
@@ -196,55 +192,8 @@ def test_flags_without_effect_are_refused(words, message):
 @pytest.mark.parametrize("task", ["cheetah-run", "walker-run", "hopper-hop"])
 def test_all_methods_and_the_supervised_idm_get_the_same_policy(task):
     presets = [importlib.import_module(name).defaults(task, False, True) for name in (*METHODS, "baselines.idm")]
-    assert all(flags.control_flags(preset).level_frames for preset in presets)
+    assert all(preset.level_frames for preset in presets)
     assert len({(preset.action_gain, preset.policy_scale, preset.policy_updates) for preset in presets}) == 1
-
-
-def test_a_copy_of_the_first_edition_keeps_its_flags_and_its_preset(tmp_path):
-    checkout = old_versions.export("2b0861e", tmp_path)
-    for script in (*METHODS, "baselines/bc", "baselines/idm"):
-        args = runpy.run_path(str(checkout / f"{script}.py"))["defaults"]("walker-run", False, True)
-        assert not vars(args).keys() & vars(flags.ControlFlags()).keys()
-        assert script not in ("lapo", "masklam") or args.max_offset == 4
-        assert script != "laom_labels" or (args.max_offset, args.lam_labels) == (1, 4000)
-        assert script != "laof" or args.raft_iterations == 2
-        assert not vars(args).keys() & {"raft_size", "slots_starts"}
-    assert runpy.run_path(str(checkout / "lapo_slots.py"))["defaults"]("push", False, True).lam_lr == 0.03
-    assert masklam.defaults("walker-run", False, True).max_offset == 1
-
-
-@pytest.mark.parametrize("release", ["2b0861e", "742a9c4"])
-def test_copies_of_the_first_two_editions_keep_their_stage_1_on_the_control_suite(release, tmp_path):
-    def presets_of(checkout):
-        scripts = ("laom_labels.py", "lapo_slots.py")
-        laom, slots = (runpy.run_path(str(checkout / name))["defaults"]("hopper-hop", False, True) for name in scripts)
-        return laom.lam_lr, laom.lam_weight_decay, slots.lam_lr, slots.latent_gelu
-
-    assert presets_of(old_versions.export(release, tmp_path)) == (0.003, 1.0, 0.003, True)
-    assert presets_of(ROOT) == (0.01, 0.1, 3e-4, False)
-
-
-@pytest.mark.parametrize("table", ["LAPTOP_LAM", "LAPTOP_SUITES"])
-def test_an_offset_in_a_released_table_overrules_that_of_the_task(table):
-    edited = getattr(masklam, table)
-    with mock.patch.dict(edited.get("dcs", edited), max_offset=4):
-        assert masklam.defaults("walker-run", False, True).max_offset == 4
-    assert masklam.defaults("walker-run", False, True).max_offset == 1
-
-
-def test_an_offset_in_the_preset_overrules_that_of_the_task():
-    edited = dataclasses.replace(presets.MASKLAM, lam=presets.WARP | {"max_offset": 3})
-    assert edited.merged("walker-run", by_task=True)["max_offset"] == 3
-
-
-def test_a_subclass_of_the_policy_may_have_a_gain_and_a_floor_of_its_own():
-    class Policy(masklam.HistoryPolicy):
-        def __init__(self, *arguments):
-            super().__init__(*arguments)
-            self.gain, self.floor = torch.nn.Parameter(torch.zeros(())), 0.1
-
-    policy = Policy(masklam.defaults("push", False, True), [0, 0, 16, 16], 4).eval()
-    assert policy.act(torch.zeros(2, 1, 16, 16, 3, dtype=torch.uint8)).any()
 
 
 def test_a_policy_that_lacks_both_options_gets_a_warning(rolled, capsys):

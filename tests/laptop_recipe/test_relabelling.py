@@ -97,8 +97,3 @@ def test_all_methods_have_both_options_and_the_preset_has_neither(script):
 def test_flags_without_an_effect_are_refused(changes, message):
     with pytest.raises(UserError, match=message):
         cloning.check(dataclasses.replace(masklam.defaults("push", False, True), **changes), True, "--decode-first")
-
-
-def test_a_released_copys_field_of_the_same_name_stays_its_own():
-    copied = dataclasses.make_dataclass("Args", [("relabel_rounds", int, 7)], bases=(flags.LaptopFlags,))
-    assert flags.policy_flags(copied()).relabel_rounds == 0

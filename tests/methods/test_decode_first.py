@@ -2,7 +2,6 @@
 
 import importlib
 import shutil
-from types import SimpleNamespace
 
 import av
 import h5py
@@ -19,10 +18,13 @@ import label_actions
 import make_dataset
 import masklam
 from benchmarks import animation
-from common import cloning, device
-from common.cli import UserError, env_and_presets, read_json, write_json
+from common import device
+from common.cli import UserError, read_json, write_json
+from common.command import parse_command
 from common.data import Dataset
 from common.run import difference
+from laptop_recipe import cloning
+from laptop_recipe.policy import HistoryPolicy
 from trained.control import Controller
 from trained.inference import TrainedRun
 
@@ -71,7 +73,8 @@ def test_the_tools_take_such_a_run(finished):
     np.testing.assert_allclose([controller(frame) for frame in frames], actions, atol=1e-5)
 
     # The whole episode as one clip, as in training.
-    policy = masklam.HistoryPolicy(tiny_runs.parse("masklam", *DECODE_FIRST.split()), result["region"]["box"], 2)
+    args = tiny_runs.parse("masklam", *DECODE_FIRST.split())
+    policy = HistoryPolicy(args, result["region"]["box"], 2, masklam.ActionDecoder)
     policy.load_state_dict(weights(finished, "policy-800"))
     clip = torch.from_numpy(frames[[0, 0, 0, *range(11)]])
     np.testing.assert_allclose(policy.eval()(clip[None])[0].detach().clamp(-1, 1), actions, atol=1e-5)
@@ -154,8 +157,8 @@ def test_rollouts_hand_the_policy_its_history(tmp_path, monkeypatch):
     sizes = {"train_transitions": 20, "test_transitions": 10, "episode_length": 10, "image_size": 16, "num_videos": 1}
     args = vars(make_dataset.defaults("cheetah-run", False, laptop=True)) | sizes
     make_dataset.main(make_dataset.Args(**args | {"workers": 1, "data_dir": tmp_path / "data"}))
-    seen, act = [], masklam.HistoryPolicy.act
-    monkeypatch.setattr(masklam.HistoryPolicy, "act", lambda self, frames: act(self, seen.append(frames) or frames))
+    seen, act = [], HistoryPolicy.act
+    monkeypatch.setattr(HistoryPolicy, "act", lambda self, frames: act(self, seen.append(frames) or frames))
     run_dir = run("masklam", tmp_path, f"{DECODE_FIRST} {SHORT} --num-labels 10")
     assert len(seen) == 10 and seen[0].shape == (1, 4, 16, 16, 3)
     assert seen[7][0, 0].equal(seen[4][0, -1]) and not seen[7][0, 0].equal(seen[5][0, -1])
@@ -212,12 +215,6 @@ def test_clips_are_shifted_as_by_numpy(shifts):
     np.testing.assert_array_equal(frames, expected)
 
 
-def test_scripts_without_the_clip_flags_get_their_batches(data_dir):
-    released = first_clips(data_dir, SimpleNamespace(seed=1, history=3, batch_size=32))
-    assert released["frames"].shape[:2] == (2, 18)
-    assert released["frames"].equal(first_clips(data_dir, masklam.Args(batch_size=32))["frames"])
-
-
 def test_a_batch_of_one_frame_gets_a_second_for_batch_norm(data_dir):
     assert len(first_clips(data_dir, masklam.Args(history=1, clip_steps=1, batch_size=1))["frames"]) == 2
 
@@ -254,7 +251,7 @@ def test_bfloat16_needs_the_flag_and_the_processor(is_native, flag, data_dir, tm
     run("masklam", tmp_path, flags + " --cpu-bfloat16" * flag)
     assert mixed == [is_native and flag]
     assert ("bfloat16 autocast" in capsys.readouterr().out) == (is_native and flag)
-    with device.autocast(CPU):  # as released scripts call it
+    with device.autocast(CPU):
         assert not torch.is_autocast_enabled("cpu")
 
 
@@ -273,7 +270,7 @@ def test_the_typical_episode_is_near_each_runs_median(tmp_path):
 @pytest.mark.parametrize("script", ["lapo", "masklam", "laom_labels", "laof", "lapo_slots"])
 def test_the_preset_names_its_runs_and_crops_only_the_control_suite(script):
     defaults = importlib.import_module(script).defaults
-    args = defaults(*env_and_presets(["--laptop"], "cheetah-run"))
+    args = defaults("cheetah-run", False, True)
     assert args.decode_first and args.crop and difference(args, args) == "laptop"
     assert args.policy_mask and args.pretrain_encoder and args.censored_loss
     for other in (defaults("push", False, True), defaults("mine", False, True)):
@@ -300,13 +297,10 @@ def test_all_scripts_get_the_same_policy_and_labels(env):
         ("--policy-shift 2", "need --decode-first"),
         ("--pretrain-encoder", "need --decode-first"),
         ("--policy-mask", "need --decode-first"),
-        ("--decode-first --history 0", "--history 0: must be at least 1"),
-        ("--decode-first --clip-steps 0", "--clip-steps 0: must be at least 1"),
-        ("--decode-first --policy-shift -1", "--policy-shift -1: must be at least 0"),
     ],
 )
 def test_mistakes_show_before_training(flags, message, data_dir, tmp_path):
     with pytest.raises(UserError, match=message):
         run("masklam", tmp_path, f"--env planted --data-dir {data_dir} {flags}")
     with pytest.raises(UserError, match="two presets"):
-        env_and_presets(["--quick", "--laptop"], "cheetah-run")
+        parse_command(masklam.defaults, ["--quick", "--laptop"], None)

@@ -2,6 +2,7 @@
 
 import math
 from pathlib import Path
+from urllib.request import urlopen
 
 import numpy as np
 import planted
@@ -29,7 +30,7 @@ def raft_weights() -> Path:
 @pytest.mark.parametrize("size", [64, 128])
 def test_flow_of_a_moved_picture(size, raft_weights):
     """The colour is the direction, its brightness the speed: here 5 pixels are full colour."""
-    args = laof.Args(raft="small", raft_checkpoint=raft_weights, flow_scale=5 / math.hypot(size, size))
+    args = laof.Args(raft="small", raft_checkpoint=raft_weights, raft_size=128, flow_scale=5 / math.hypot(size, size))
     steps = np.array([(2, 0), (0, -3), (-1, 2), (3, 3), (0, 0), (-6, 0)])  # x before y
     texture = planted.texture(np.random.default_rng(3), size).transpose(2, 0, 1)
     window = torch.zeros(len(steps), 4, 3, size, size)
@@ -50,6 +51,15 @@ def test_wrong_weights_are_one_line(tmp_path):
         assert "\n" not in str(error.value)
 
 
+def test_a_download_with_another_hash_is_refused(tmp_path, monkeypatch):
+    torch.save(raft_small().state_dict(), tmp_path / "served.pth")
+    monkeypatch.setenv("TORCH_HOME", str(tmp_path / "hub"))
+    monkeypatch.setattr(torch.hub, "urlopen", lambda request: urlopen((tmp_path / "served.pth").as_uri()))
+    with pytest.raises(UserError, match="RAFT small") as error:
+        laof.load_raft(laof.Args(raft="small"))
+    assert "invalid hash" in str(error.value.__cause__)
+
+
 @pytest.mark.parametrize(("size", "raft_size", "seen"), [(64, 256, 256), (64, 128, 128), (192, 128, 192)])
 def test_raft_sees_enlarged_frames_and_its_flow_is_scaled_back(size, raft_size, seen):
     def raft(first, second, num_flow_updates):
@@ -61,12 +71,6 @@ def test_raft_sees_enlarged_frames_and_its_flow_is_scaled_back(size, raft_size, 
     torch.testing.assert_close(flow, torch.tensor([0.5, 0.25, 0.25])[:, None, None].expand(2, 3, size, size))
 
 
-@pytest.mark.parametrize("size", [64, 250])
-def test_a_size_that_raft_cannot_take_is_refused(size):
-    with pytest.raises(UserError, match=f"--raft-size {size}: RAFT needs"):
-        laof.main(laof.Args(raft_size=size))
-
-
 def test_raft_gets_batches_that_cudnn_accepts():
     """RAFT itself would take minutes on so many frames, so a difference of frames stands in for the flow."""
     rows = []
@@ -76,9 +80,9 @@ def test_raft_gets_batches_that_cudnn_accepts():
         return [(second - first)[:, :2]]
 
     window = torch.rand(256, 4, 3, 8, 8) - 0.5
-    flow = laof.flow_picture(raft, window, laof.Args())
+    flow = laof.flow_picture(raft, window, laof.Args(raft_size=128))
     assert max(rows) < 65_536
-    torch.testing.assert_close(flow[[0, -1]], laof.flow_picture(raft, window[[0, -1]], laof.Args()))
+    torch.testing.assert_close(flow[[0, -1]], laof.flow_picture(raft, window[[0, -1]], laof.Args(raft_size=128)))
 
 
 def test_bright_pixels_keep_their_gradient_in_bfloat16():

@@ -1,6 +1,5 @@
 """LAOM-Labels: its augmentation, which actions it learns from, and its moving average."""
 
-import copy
 import math
 
 import numpy as np
@@ -57,15 +56,13 @@ def test_augmentation_against_one_transformation_after_another(size):
 def test_it_learns_from_the_labels_alone(data_dir):
     """Behind the windows of a batch stand as many labelled ones, with their actions; others have none."""
     train_set = Dataset(data_dir, "planted", "train")
-    labelled_set = copy.copy(train_set)
-    labelled_set.transitions = train_set.labelled(60, seed=1)
-    args = laom_labels.Args(batch_size=16, max_offset=3)
-    batch = next(laom_labels.labelled_batches(train_set, labelled_set, args, CPU, start=2))
-    assert len(batch["frames"]) == 32 and len(batch["action"]) == 16
+    args = laom_labels.Args(batch_size=16, max_offset=3, lam_labels=60)
+    batch = next(laom_labels.labelled_batches(train_set, args, CPU)(start=2))
+    assert len(batch["frames"]) == len(batch["k"]) == 32 and len(batch["action"]) == 16
     frames = train_set.load("video/observation")
     for window, action in zip(batch["frames"][16:].numpy(), batch["action"].numpy()):
         t = int(np.flatnonzero((train_set.rows["action"] == action).all(1))[0])
-        assert t in labelled_set.transitions
+        assert t in train_set.labelled(60, seed=1)
         np.testing.assert_array_equal(window[2], frames[t])
 
 

@@ -1,7 +1,9 @@
 """The diff of two method scripts is the method, and each runs with common/ alone."""
 
 import ast
+import importlib
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -18,9 +20,8 @@ from tiny_runs import SCRIPTS, TINY
 from common.cli import read_json
 
 # What a method may define in its own way. lapo.py's other definitions are the same in all five scripts.
-OWN = {"DCS", "DMW", "QUICK", "QUICK_DMW", "GPU_GIB", "schedule", "FrameDecoder", "ForwardModel", "both_stacks"}
-OWN |= {"current_stack", "LatentActionModel", "FIELDS", "model_inputs", "lam_loss", "training_window", "world_model"}
-OWN_LINES = ("idm_scale:", "fdm_scale:", "max_offset:", '"""channel multiplier of the', '"""the IDM', "lam_batches =")
+OWN = {"DMW", "QUICK", "QUICK_DMW", "GPU_GIB", "schedule", "InverseModel", "ForwardModel", "networks"}
+OWN |= {"LatentActionModel", "FIELDS", "model_inputs", "lam_loss", "world_model", "Args"}
 
 
 def definitions(script):
@@ -36,24 +37,29 @@ def definitions(script):
 @pytest.mark.parametrize("script", METHODS[1:])
 def test_common_part_of_method_scripts(script):
     reference, own = definitions("lapo"), definitions(script)
-    for name in reference.keys() - OWN - {"Args", "main"}:
+    for name in reference.keys() - OWN - {"main"}:
         assert own[name] == reference[name]
-    for name in ("Args", "main"):  # a method inserts lines of its own
-        lines = iter(own[name].splitlines())
-        shared = [line for line in reference[name].splitlines() if not line.strip().startswith(OWN_LINES)]
-        assert [line for line in shared if line not in lines] == []
+    lines = iter(own["main"].splitlines())  # a method inserts lines of its own, and has its own batches
+    assert [line for line in reference["main"].splitlines() if "lam_batches =" not in line and line not in lines] == []
 
 
 @pytest.mark.parametrize("script", METHODS)
 def test_the_recipe_comes_in_through_one_import(script):
     text = (ROOT / f"{script}.py").read_text()
     assert text.count("laptop_recipe") == 1 and "globals()" not in text
+    assert len(re.findall(r"\brecipe\.\w", text)) <= 6
+
+
+@pytest.mark.parametrize("script", METHODS)
+def test_plain_args_are_the_papers_settings(script):
+    module = importlib.import_module(script)
+    assert module.Args() == module.defaults("cheetah-run", quick=False)
 
 
 # This hides the checkout and an installed package, and runs the scripts in one process.
 ALONE = """
 import runpy, sys
-sys.modules.update(dict.fromkeys("laptop_recipe compat extras segmentation trained importers reports".split()))
+sys.modules.update(dict.fromkeys("laptop_recipe lamtools trained baselines".split()))
 for command in sys.argv[1:]:
     sys.argv = command.split()
     runpy.run_path(sys.argv[0], run_name="__main__")

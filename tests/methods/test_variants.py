@@ -14,14 +14,19 @@ from safetensors.torch import load_file
 from common import evaluation, hub, pictures
 from common.cli import UserError
 from common.run import read_metrics
-from laptop_recipe import blocks, networks, policy
+from laptop_recipe import networks, policy
 from trained.control import Controller
 
 PAGE = (ROOT / "docs/variants.md").read_text()
 VARIANTS = {section.partition("\n")[0]: section for section in PAGE.split("\n### ")[1:]}
 assert VARIANTS and all("```diff" in section for section in VARIANTS.values())
 RUN = Path("runs/mine/planted/x/seed1")
-NETWORKS = "class FrameDecoder("
+IMPORTS = """from typing import Any
+from laptop_recipe import levelling
+from laptop_recipe.blocks import TRUNKS
+from laptop_recipe.networks import pixel_centers
+"""
+NETWORKS = "class InverseModel("
 
 
 @pytest.fixture
@@ -80,19 +85,51 @@ def test_a_pretrained_encoder_keeps_its_weights_or_the_run_warns(train):
 
 @pytest.mark.parametrize("fill", ["nn.init.zeros_(head.weight)", "nn.init.normal_(head.weight, std=1e-4)"])
 def test_a_heads_small_weights_are_not_lost_silently(fill, train):
-    edit("mine.py", "        super().__init__(TRUNKS[trunk]", f"        {fill}\n        super().__init__(TRUNKS[trunk]")
+    edit("mine.py", "        super().__init__(Impala(", f"        {fill}\n        super().__init__(Impala(")
     assert [warning.split()[6] for warning in train("--quick")[1]] == ["Encoder.3", "LatentActionModel.idm.3"]
 
 
-def test_an_own_fdm_gets_the_papers_input_with_the_preset(train):
-    fdm = "self.fdm = ForwardModel(3 * self.channels, 1, size, args.latent_dim, 3)"
-    edit("mine.py", "        self.args = recipe", f"        {fdm}\n        self.args = recipe")
+def test_an_assigned_network_trains_with_the_preset(train):
+    edit("mine.py", "networks(args).fdm(", "ForwardModel(")
     assert train("--laptop")[1] == []
     assert "fdm.trunk.0.weight" in torch.load(RUN / "lam.pt")["model"]
 
 
+@pytest.mark.parametrize("flag", ["--idm-mask", "--latent-tanh", "--part-motion"])
+def test_a_flag_that_an_assigned_idm_would_ignore_is_refused(flag, train):
+    edit("mine.py", "networks(args).idm(", "InverseModel(")
+    with pytest.raises(UserError, match=flag):
+        train(f"--laptop {flag}")
+
+
+@pytest.mark.parametrize("preset", ["--quick", "--laptop", "--laptop --censored-loss"])
+def test_an_edit_of_the_policys_criterion_trains_with_every_preset(preset, train):
+    flags = f"{preset} --stages all --num-labels 50"
+    plain, _ = train(flags)
+    edit("mine.py", "(F.mse_loss)", "(F.l1_loss)")
+    losses, warnings = train(flags)
+    assert losses != pytest.approx(plain, rel=1e-5) and not warnings
+
+
+@pytest.mark.parametrize("flags", ["--quick", "--laptop", "--laptop --keypoint-flow"])
+def test_a_loss_finds_the_next_frame_at_next_and_k_in_its_batch(flags, train):
+    check = """    assert batch["k"].max() > 1 and batch["k"].shape == z.shape[:1]
+    assert window[:, NEXT].equal(model_inputs(batch, args)[:, NEXT])
+"""
+    edit("mine.py", "    colors = prediction", f"{check}    colors = prediction")
+    assert train(f"{flags} --batch-size 16")[0]
+
+
+@pytest.mark.parametrize(("flag", "term"), [("--predict-mask 1", "mask_loss"), ("--part-motion", "forecast_loss")])
+def test_an_added_loss_is_logged_and_minimized(flag, term, train):
+    edit("mine.py", '{"loss": loss + ', '{"masked": loss, "loss": loss + ')
+    train(f"--laptop {flag}")
+    [line] = read_metrics(RUN)
+    assert line[term] > 0 and line["loss"] == pytest.approx(line["masked"] + line[term], rel=0.02)
+
+
 def test_a_loss_may_log_python_numbers(train):
-    edit("mine.py", '{"loss": loss, ', '{"loss": loss, "samples": len(z), "share": 0.5, ')
+    edit("mine.py", '{"loss": loss + ', '{"samples": len(z), "share": 0.5, "loss": loss + ')
     train("--quick --lam-updates 20")
     assert {(line["samples"], line["share"]) for line in read_metrics(RUN)} == {(4, 0.5)}
 
@@ -104,48 +141,24 @@ def test_a_loss_may_log_python_numbers(train):
         ("ResidualBlock", "F.relu", "F.gelu"),
         ("Encoder", "nn.Flatten(), nn.ReLU()", "nn.Flatten()"),
         ("policy_loss", "z.float(), args).mean()", "z.float(), args).sum()"),
-        ("this branch", "F.mse_loss(predicted, target,", "F.l1_loss(predicted, target,"),
-        ("this branch", "outputs, args.encoder", "outputs"),
     ],
 )
 def test_an_edit_that_the_preset_does_not_use_is_named(name, old, new, train):
     edit("mine.py", old, new)
-    assert train("--laptop")[1] == [f"your edit of {name} is not used with --laptop"]
+    assert train("--laptop")[1] == [f"this run does not use your {name}"]
     assert train("--quick")[1] == []
 
 
-def test_the_preset_is_not_blamed_for_another_cause(train):
-    edit("mine.py", "dilate(masks, args.mask_dilation)", "dilate(masks, 2 * args.mask_dilation)")
-    assert train("--laptop")[1] == ["your edit of this branch is not used with these flags"]
-    assert train("--laptop --mask-dilation 1")[1] == []
-
-
-@pytest.mark.parametrize(
-    ("name", "old", "new", "end"),
-    [
-        ("lam_lr", "lam_lr: float = 6e-4", "lam_lr: float = 1e-5", ", where it is 0.003"),
-        ("lam_lr", "Any] = {}", 'Any] = {"lam_lr": 1e-3}', ", where it is 0.003"),
-        ("policy", "args.policy_scale, size", "2, size", ""),
-        ("impala", '"impala": Impala', '"impala": recipe.Patches', ""),
-        ("history", "    seed:", "    history: int = 2\n    seed:", ", where it is 8 (an inherited flag)"),
-    ],
-)
-def test_a_value_that_the_preset_overrules_is_named(name, old, new, end, train):
-    edit("mine.py", old, new)
-    assert train("--laptop")[1] == [f"your value of {name} is not used with --laptop{end}"]
-    if name == "lam_lr":
-        assert train("--laptop --lam-lr 1e-4")[1] == []
-
-
-def test_a_field_with_the_name_of_an_inherited_flag_is_named(train):
-    edit("mine.py", "    seed:", "    crop: int = 56\n    seed:")
-    assert train("--laptop")[1] == ["your crop replaces an inherited flag of that name, so rename it"]
+def test_a_default_that_the_preset_overrules_is_named(train):
+    edit("mine.py", "lam_lr: float = 6e-4", "lam_lr: float = 1e-5")
+    assert train("--laptop")[1] == ["this run does not use your default of lam_lr"]
+    assert train("--laptop --lam-lr 1e-4")[1] == []
 
 
 def test_comments_and_a_switch_of_ones_own_get_no_warning(train):
-    edit("mine.py", "The FDM: o_t", "My notes")
+    edit("mine.py", "The FDM maps", "My notes")
     edit("mine.py", "    idm_scale: int", "    doubled: bool = False  # mine\n    idm_scale: int")
-    edit("mine.py", "idm_input(seen)", "idm_input(2 * seen if self.args.doubled else seen)")
+    edit("mine.py", "z = model.infer(window)", "z = model.infer(2 * window if args.doubled else window)")
     assert train("--laptop")[1] == []
 
 
@@ -153,19 +166,17 @@ def test_comments_and_a_switch_of_ones_own_get_no_warning(train):
     ("network", "before", "old", "new"),
     [
         (networks.WarpModel, NETWORKS, "0.015", "0.1"),
-        (blocks.Patches, "TRUNKS =", "nn.ReLU()", "nn.Tanh()"),
         (policy.HistoryPolicy, NETWORKS, "hidden_dim: int = 256", "hidden_dim: int = 8"),
     ],
 )
 def test_a_pasted_network_trains_and_loads(network, before, old, new, train):
     plain, _ = train("--laptop --stages all")
     name = network.__name__
-    pasted = f"from laptop_recipe.flags import control_flags\n{inspect.getsource(network).replace(old, new)}"
+    pasted = IMPORTS + inspect.getsource(network).replace(old, new)
     edit("mine.py", before, f"{pasted}recipe.{name} = {name}\n{before}")
     losses, warnings = train("--laptop --stages all")
     assert losses != plain and not warnings
     assert Controller("runs/mine/planted/x/seed1")(torch.zeros(32, 32, 3).byte().numpy()).shape == (2,)
-    assert train("--quick")[1] == [f"your edit of {network.__name__} is not used with these flags"]
 
 
 def test_the_later_stages_of_the_preset_use_the_copys_parts(train):

@@ -12,7 +12,6 @@ from functools import partial
 from pathlib import Path
 from unittest import mock
 
-import old_versions
 import pytest
 from checkout import require_git
 from packaging.requirements import Requirement
@@ -64,9 +63,11 @@ def site(tmp_path_factory) -> Path:
 
 def test_wheel_is_complete(site):
     product = [name for name in tracked_files() if not name.startswith(("tests/", "benchmarks/", "docs/"))]
-    needed = [name for name in product if name.endswith((".py", ".json", ".safetensors", ".pt"))]
-    assert "reports/paper_numbers.json" in needed
+    needed = [name for name in product if name.endswith((".py", ".json", ".jsonl", ".safetensors", ".pt"))]
+    assert "lamtools/experiments/paper_numbers.json" in needed
     assert not [name for name in needed if not (site / name).exists()]
+    folders = {path.name for path in site.iterdir() if path.is_dir() and path.suffix != ".dist-info"}
+    assert folders == {"baselines", "common", "experts", "lamtools", "laptop_recipe", "pretrained", "trained"}
 
 
 @pytest.fixture
@@ -102,26 +103,15 @@ def test_the_wheel_trains_and_plays_with_the_dependencies_that_pip_chooses(new_p
 
 
 @pytest.mark.slow
-def test_a_package_from_git_knows_its_commit(tmp_path, monkeypatch):
+def test_a_package_from_git_trains_and_knows_its_commit(data_dir, tmp_path, monkeypatch):
     site, commit = tmp_path / "site", commit_all(copy_source(tmp_path / "source"))
     python("-m", "pip", "install", *OFFLINE, "--target", site, f"masklam @ git+file://localhost{tmp_path}/source")
-    monkeypatch.setattr(installation, "ROOT", site)
-    assert installation.code_version(site / "masklam.py") == commit
-
-
-@pytest.mark.slow
-def test_the_wheel_continues_a_run_of_the_first_release(site, data_dir, tmp_path, monkeypatch):
-    """Neither the wheel nor the working folder has git's history."""
-    old = old_versions.export(old_versions.RELEASES[0], tmp_path / "old")
     monkeypatch.chdir(tmp_path)
-    monkeypatch.delenv("MASKLAM_USE_SAVED_SCRIPT", raising=False)
-    updates = "--lam-updates 2 --policy-updates 2 --decoder-updates 2"
-    flags = f"{TINY} {updates} --env planted --data-dir {data_dir} --variant x --no-compile".split()
-    python(old / "masklam.py", *flags, "--stages", "lam")
     monkeypatch.setenv("PYTHONPATH", str(site))
-    output = subprocess.check_output([sys.executable, "-m", "masklam", *flags], text=True)
-    assert output.startswith("Using the saved script runs/masklam/planted/x/seed1/masklam.py")
-    assert "policy-100" in read_json(Path("runs/masklam/planted/x/seed1/result.json"))
+    flags = f"{TINY} --env planted --data-dir {data_dir} --variant x --stages lam --lam-updates 2 --no-compile"
+    python("-m", "masklam", *flags.split())
+    result = read_json(Path("runs/masklam/planted/x/seed1/result.json"))
+    assert (result["stages"]["lam"]["commit"], result["version"]) == (commit, PROJECT["version"])
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")

@@ -1,7 +1,6 @@
 """What `make` runs and prints, with a Python that notes its commands."""
 
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -10,8 +9,6 @@ from pathlib import Path
 import pytest
 import torch
 from checkout import ROOT
-
-from common.cli import write_json
 
 PYTHON = f"""#!/bin/sh
 case "$*" in
@@ -27,8 +24,7 @@ esac
 @pytest.fixture(autouse=True)
 def installed_clone(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    Path("compat").mkdir()
-    for name in ("Makefile", "compat/folders.mk", "requirements.txt", "requirements-sam.txt"):
+    for name in ("Makefile", "requirements.txt", "requirements-sam.txt"):
         shutil.copy(ROOT / name, name)
     Path(".venv/bin").mkdir(parents=True)
     Path(".venv/bin/python").write_text(PYTHON)
@@ -51,21 +47,6 @@ def test_the_quick_start_prints_no_recipe_and_passes_flags_to_both_runs():
     assert "make_masks.py" in commands[1] and "--device cpu" in commands[1]
 
 
-@pytest.mark.parametrize("scale, suffix", [(0.0, "-camera"), (0.1, "")])
-@pytest.mark.parametrize(
-    "path, key",
-    [
-        ("data/quickstart/cheetah-run/meta.json", "camera_scale"),
-        ("runs/lapo/cheetah-run/start-gt/seed2/args.json", "data.camera_scale"),
-    ],
-)
-def test_the_quick_start_leaves_the_folders_of_one_with_a_fixed_camera(path, key, scale, suffix):
-    write_json(Path(path), {key: scale, "seed": 2})
-    printed, _ = make("--dry-run", "quickstart")
-    assert set(re.findall(r"data/quickstart[\w-]*", printed)) == {f"data/quickstart{suffix}"}
-    assert set(re.findall(r"\bstart-[\w-]*", printed)) == {f"start-sam{suffix}"}
-
-
 @pytest.mark.slow
 @pytest.mark.skipif(torch.cuda.is_available(), reason="needs a machine without a GPU")
 def test_an_unusable_gpu_stops_the_quick_start_before_rendering():
@@ -86,18 +67,3 @@ def test_another_index_replaces_torch_once():
     assert "--force-reinstall --index-url file:///cu126 torch==" in torch_install and "torchvision==" in torch_install
     assert "--no-deps dm_control==" in last
     assert not make("install", "TORCH_INDEX=file:///cu126")[1] and not make("install")[1]
-
-
-def test_only_a_run_with_a_checkpoint_is_asked_for_its_own_flags():
-    for script in ("lapo", "masklam"):
-        write_json(Path(f"runs/{script}/cheetah-run/start-sam/seed1/args.json"), {})
-    Path("runs/lapo/cheetah-run/start-sam/seed1/lam.pt").touch()
-    commands = make("quickstart")[1]
-    (asked,) = (command for command in commands if "own_flags" in command)
-    assert "runs/lapo/" in asked
-
-
-@pytest.mark.parametrize(("stored", "count"), [({"seed": 1}, 0), ({"lam_weight_decay": None}, 1)])
-def test_a_cheetah_that_began_before_the_tuned_preset_keeps_its_command(stored, count):
-    write_json(Path("runs/fixed-camera/masklam/cheetah-run/laptop/seed1/args.json"), stored)
-    assert make("--dry-run", "cheetah")[0].count("--lam-lr 0.003") == count

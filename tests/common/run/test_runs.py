@@ -5,16 +5,12 @@ import fcntl
 import json
 import os
 import shutil
-import subprocess
-import sys
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import torch
-import tyro
 from checkout import ROOT
-from tiny_runs import TINY, parse, run
 
 import export_latents
 import masklam
@@ -71,19 +67,19 @@ def test_a_file_system_without_locks_still_trains(begin, monkeypatch, capsys):
 
 
 def test_only_a_runs_own_files_are_deleted(begin, tmp_path):
-    notes = tmp_path / "elsewhere/seed1/notes.json"
+    notes = tmp_path / "runs/copied/planted/x/seed1/notes.json"
     write_json(notes, "mine")
-    begin(variant=str(tmp_path / "elsewhere")).record(untrained={"nmse": 1.0})
-    assert "untrained" not in begin(variant=str(tmp_path / "elsewhere"), latent_dim=8).result
+    begin().record(untrained={"nmse": 1.0})
+    assert "untrained" not in begin(latent_dim=8).result
     assert notes.exists()
 
 
 @pytest.mark.parametrize("name", ["args.json", "result.json", "copied.py", "lam.pt"])
 def test_a_users_file_with_a_runs_name_is_not_overwritten(name, begin, tmp_path):
-    path = tmp_path / "elsewhere/seed1" / name
+    path = tmp_path / "runs/copied/planted/x/seed1" / name
     write_json(path, {"mine": 1})
     with pytest.raises(UserError, match=f"{name} is not from a run"):
-        begin(variant=str(tmp_path / "elsewhere"))
+        begin()
     assert json.loads(path.read_text()) == {"mine": 1}
 
 
@@ -137,6 +133,16 @@ def test_long_names_are_cut_and_stay_apart(begin):
     assert first.dir == again.dir != other.dir
 
 
+def test_a_begun_run_keeps_a_name_with_its_flags_in_another_order(begin):
+    flags = {"variant": "", "loss_mask": False, "latent_dim": 8}
+    first = begin(**flags)
+    first.save("lam", STATE)
+    assert first.dir.parent.name == "quick_latent-dim=8_no-loss-mask"
+    first.dir.parent.rename(first.dir.parent.with_name("quick_no-loss-mask_latent-dim=8"))
+    assert begin(**flags).load("lam")["step"] == 1
+    assert not begin(**flags | {"latent_dim": 9}).load("lam")
+
+
 def test_each_seed_and_update_draws_its_own_random_numbers(begin):
     model = torch.nn.Linear(1, 1)
     draws = []
@@ -167,26 +173,6 @@ def test_help_texts_and_new_flags_are_no_change(begin, script):
         begin(occlusion=0.5)
 
 
-@pytest.mark.slow
-def test_changed_code_continues_with_the_saved_script(script, data_dir, tmp_path, monkeypatch):
-    flags = f"--env planted --data-dir {data_dir} --variant x --lam-updates 2 --policy-updates 1 --decoder-updates 1"
-    words = f"{TINY} {flags}".split()
-    monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.delenv("MASKLAM_USE_SAVED_SCRIPT", raising=False)
-    monkeypatch.setattr(sys, "argv", [str(script), *words])
-    run("copied", tmp_path, *words, "--stages", "lam")
-    script.write_text(SOURCE.replace("    train_lam(", "    sys.exit('the new code ran')\n    train_lam("))
-    saved = "runs/copied/planted/x/seed1/copied.py"
-    with pytest.raises(UserError, match=rf"PYTHONPATH=\S+ python {saved} --quick .* --decoder-updates 1$"):
-        run("copied", tmp_path, *words)
-
-    (tmp_path / "common").symlink_to(ROOT / "common")
-    environment = os.environ | {"MASKLAM_USE_SAVED_SCRIPT": "1"}
-    output = subprocess.check_output([sys.executable, script, *words], cwd=tmp_path, env=environment, text=True)
-    assert f"Using the saved script {saved}" in output
-    assert "policy-100" in json.loads((tmp_path / saved).with_name("result.json").read_text())
-
-
 def test_results_say_if_masks_are_distilled(begin, data_dir, tmp_path):
     data = shutil.copytree(data_dir, tmp_path / "data")
     for name, settings in {"sam": {"distilled": True}, "tracked": {}}.items():
@@ -213,15 +199,6 @@ def test_a_slurm_job_does_not_train_without_its_gpu(begin, monkeypatch):
     with pytest.raises(UserError, match="a GPU is expected"):
         begin()
     begin(device="cpu")
-
-
-def test_former_names_of_flags():
-    args = parse(
-        "lapo_slots", *"--slot-updates 1 --slot-lr 2 --slot-warmup 3 --slot-clip 4 --wandb-project-name p".split()
-    )
-    assert (args.slots_updates, args.slots_lr, args.slots_warmup, args.slots_clip) == (1, 2, 3, 4)
-    assert args.wandb_project_name == "p"
-    assert tyro.cli(export_latents.Args, args=["run", "--data", "other"]).env == "other"
 
 
 def test_core_minutes_add_up_over_resumes(begin, monkeypatch):

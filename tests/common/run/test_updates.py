@@ -1,139 +1,197 @@
-"""After an update a run continues with its saved code; after a user's edit it is refused."""
+"""An edit never yields the old code's numbers as new ones; an update leaves finished runs readable."""
 
-import importlib
-import os
 import shutil
-import sys
+import subprocess
 from pathlib import Path
 
+import numpy as np
 import pytest
-import tiny_runs
 import torch
-from checkout import ROOT, without_users_scripts
-from common.loading import saved_package
-from common.saved_script import USE_SAVED_SCRIPT, require_same_code
+from checkout import ROOT
+from research import edit, python
 
-from common.cli import UserError
-from common.run import releases
-from trained.control import dataset_meta, load_policy
+from common import evaluation, pictures
+from common.cli import UserError, read_json, write_json
+from common.run import code, read_metrics
+from trained.control import Controller
+from trained.inference import TrainedRun
 
-BC_RUN = Path("runs/bc/planted/x/seed1")
-
-
-class Executed(Exception):
-    """In place of os.execve, with its command."""
-
-
-def test_the_scripts_of_this_commit_are_known_as_released():
-    scripts = without_users_scripts(releases.saved_by_runs(ROOT))
-    missing = [path.name for path in scripts if not releases.is_released(path)]
-    assert not missing, f"before you commit {', '.join(missing)}, run: python -m common.run.releases"
+TINY = "--env planted --laptop --variant x --lam-updates 2 --decoder-updates 2 --policy-updates 2 --latent-dim 8"
+TINY += " --batch-size 4 --policy-batch-size 8 --num-labels 40 --history 2"
+MINE, LAPO = Path("runs/mine/planted/x/seed1"), Path("runs/lapo/planted/x/seed1")
+FRAMES = np.random.default_rng(0).integers(0, 255, (3, 32, 32, 3), np.uint8)
+LOSS = "F.mse_loss(prediction, target)", "F.l1_loss(prediction, target)"
 
 
-def test_line_endings_do_not_matter(tmp_path):
-    (tmp_path / "lapo.py").write_text((ROOT / "lapo.py").read_text(), newline="\r\n")
-    assert releases.digest(tmp_path / "lapo.py") == releases.digest(ROOT / "lapo.py")
-
-
-@pytest.fixture
-def workspace(tmp_path, monkeypatch):
-    """A folder with its own list of releases, in which nothing replaces the process."""
-
-    def execve(program, arguments, environment):
-        raise Executed(" ".join(arguments[1:]))
-
+@pytest.fixture(autouse=True)
+def workspace(data_dir, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(releases, "HASHES", Path(shutil.copy(releases.HASHES, tmp_path)))
-    monkeypatch.setattr(os, "execve", execve)
-    monkeypatch.delenv(USE_SAVED_SCRIPT, raising=False)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr("sys.dont_write_bytecode", True)
+    monkeypatch.setattr(evaluation, "probe", lambda *args, **kwargs: {})
+    monkeypatch.setattr(pictures, "held_out", lambda *args: None)
+    Path("data").symlink_to(data_dir)
+    shutil.copy(ROOT / "lapo.py", "mine.py")
 
 
-def start(monkeypatch, program: str) -> None:
-    """As if Python had been started with these words, and --seed 2."""
-    monkeypatch.setattr(sys, "orig_argv", ["python", *program.split(), "--seed", "2"])
-    monkeypatch.setattr(sys, "argv", ["any.py", "--seed", "2"])
+def change_result(run, **values):
+    write_json(run / "result.json", read_json(run / "result.json") | values)
 
 
-@pytest.mark.usefixtures("workspace")
+def test_an_edited_copy_neither_resumes_nor_reports_without_the_flag(capsys):
+    python(f"mine.py {TINY} --stages lam")
+    edit("mine.py", *LOSS)
+    for flags in ("--stages lam", ""):
+        with pytest.raises(UserError, match=r"mine\.py has changed .* --variant.* --accept-new-code"):
+            python(f"mine.py {TINY} {flags}")
+    python(f"mine.py {TINY} --stages lam --accept-new-code")
+    assert "These are the earlier code's results" in capsys.readouterr().out
+    python(f"mine.py {TINY} --accept-new-code")
+    assert {"policy-40", "accepted_new_code"} <= read_json(MINE / "result.json").keys()
+    assert LOSS[0] in (MINE / "mine.py").read_text()
+
+
 @pytest.mark.parametrize(
-    ("released", "program", "outcome", "message"),
+    ("version", "is_edited", "is_read"), [("0.1", False, True), ("0.1", True, False), (None, False, False)]
+)
+def test_a_finished_run_of_our_script_is_read_only_after_an_update(version, is_edited, is_read, monkeypatch, capsys):
+    python(f"lapo.py {TINY} --stages lam")
+    edit(LAPO / "lapo.py", *LOSS)
+    change_result(LAPO, **{"version": version} if version else {})
+    monkeypatch.setattr(code, "has_local_edits", lambda paths: is_edited)
+    if not is_read:
+        with pytest.raises(UserError, match=r"lapo\.py has changed"):
+            python(f"lapo.py {TINY} --stages lam")
+        return
+    python(f"lapo.py {TINY} --stages lam")
+    assert "is finished" in capsys.readouterr().out
+    with pytest.raises(UserError, match="resume this one with --accept-new-code"):
+        python(f"lapo.py {TINY}")
+
+
+def test_git_tells_of_local_edits(tmp_path, monkeypatch):
+    monkeypatch.setattr(code, "ROOT", tmp_path)
+    assert not code.has_local_edits([Path("mine.py")])
+    git = ["git", "-c", "user.name=test", "-c", "user.email=test@example.org"]
+    for words in ("init -q", "add mine.py", "commit -qm first"):
+        subprocess.run([*git, *words.split()], check=True)
+    assert not code.has_local_edits([Path("mine.py")])
+    edit("mine.py", *LOSS)
+    assert code.has_local_edits([Path("mine.py")])
+
+
+def test_a_run_resumes_with_its_own_settings_after_a_preset_has_changed():
+    python(f"mine.py {TINY} --stages lam")
+    edit("mine.py", "recipe.preset(env, argv)", 'recipe.preset(env, argv) | {"idm_scale": 2}')
+    with pytest.raises(UserError, match="--accept-new-code"):
+        python(f"mine.py {TINY}")
+    with pytest.raises(UserError, match="other settings"):
+        python(f"mine.py {TINY} --accept-new-code --lam-lr 0.5")
+    python(f"mine.py {TINY} --accept-new-code")
+    assert "policy-40" in read_json(MINE / "result.json")
+
+
+def test_a_copys_run_loads_with_its_unchanged_file_or_a_named_one():
+    python(f"mine.py {TINY} --stages lam")
+    edit(MINE / "mine.py", "import copy", "import copy  # only a comment")
+    z = TrainedRun(MINE, "cpu").latent_actions(FRAMES)
+    edit("mine.py", *LOSS)
+    with pytest.raises(UserError, match=r"mine\.py differs from that; name the file"):
+        TrainedRun(MINE, "cpu")
+    Path("mine.py").rename("other.py")
+    with pytest.raises(UserError, match="not in this folder or on the path"):
+        TrainedRun(MINE, "cpu")
+    np.testing.assert_array_equal(TrainedRun(MINE, "cpu", script="other.py").latent_actions(FRAMES), z)
+
+
+def test_a_runs_record_is_not_found_as_the_users_file(monkeypatch):
+    python(f"mine.py {TINY} --stages lam")
+    Path("mine.py").unlink()
+    monkeypatch.chdir(MINE)
+    with pytest.raises(UserError, match="not in this folder or on the path"):
+        TrainedRun(".", "cpu")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "name", "load"),
     [
-        ("run/lapo.py lapo.py", "lapo.py", Executed, "^run/lapo.py --seed 2$"),
-        ("run/lapo.py lapo.py", "-u -m lapo", Executed, "^run/lapo.py --seed 2$"),
-        ("run/lapo.py lapo.py", "sweep.py", UserError, "lapo.py was updated"),
-        ("run/lapo.py", "lapo.py", UserError, "lapo.py was edited"),
-        ("lapo.py", "lapo.py", UserError, "lapo.py was edited"),
+        ("return self.idm(window)", "return self.idm(window.flip(-1))", "latent actions", TrainedRun),
+        ("return self.fdm(window, z)", "return self.fdm(window, -z)", "predicted frames", TrainedRun),
+        (
+            "nn.ReLU(), nn.Linear(hidden_dim, hidden_dim)",
+            "nn.Tanh(), nn.Linear(hidden_dim, hidden_dim)",
+            "actions",
+            Controller,
+        ),
     ],
 )
-def test_only_a_change_between_releases_continues(released, program, outcome, message, monkeypatch, capsys):
-    Path("run").mkdir()
-    Path("run/lapo.py").write_text("rate = 1")
-    Path("lapo.py").write_text("rate = 2")
-    releases.add(map(Path, released.split()))
-    start(monkeypatch, program)
-    with pytest.raises(outcome, match=message):
-        require_same_code(Path("lapo.py"), Path("run/lapo.py"))
-    assert ("Using the saved script run/lapo.py" in capsys.readouterr().out) == (outcome is Executed)
+def test_code_that_gives_other_outputs_is_refused(old, new, name, load):
+    python(f"mine.py {TINY} --lam-lr 0.03")
+    load(MINE, "cpu")
+    edit("mine.py", old, new)
+    with pytest.raises(UserError, match=rf"its {name} .*differ by"):
+        load(MINE, "cpu", script="mine.py")
 
 
-@pytest.fixture
-def train_bc(workspace, data_dir, monkeypatch):
-    """Runs baselines.bc from a copy of the package in the working folder."""
-    shutil.copytree(ROOT / "baselines", "baselines", ignore=shutil.ignore_patterns("__pycache__"))
-    releases.add(Path("baselines").iterdir())
-    monkeypatch.setattr(sys, "dont_write_bytecode", True)
-    start(monkeypatch, "-m baselines.bc")
-
-    def train_bc(*flags: str) -> None:
-        importlib.invalidate_caches()
-        with saved_package(Path()):
-            words = f"--env planted --data-dir {data_dir} --variant x --policy-updates 1".split()
-            tiny_runs.run("baselines.bc", Path(), *words, *flags)
-
-    return train_bc
+def test_a_model_that_draws_random_numbers_still_loads():
+    python(f"masklam.py {TINY} --stages lam --occlusion 0.5")
+    run = Path("runs/masklam/planted/x/seed1")
+    assert read_json(run / "outputs.json")["latent actions"]["tolerance"] > 0.01
+    assert TrainedRun(run, "cpu").args.occlusion == 0.5
 
 
-def edit(path: Path, old: str, new: str) -> None:
-    assert old in path.read_text()
-    path.write_text(path.read_text().replace(old, new))
+def test_own_modules_count_as_code_but_libraries_do_not():
+    used = {"nets/__init__.py": "from . import a", "nets/a.py": "from .deep.b import x", "nets/c.py": "import nets.a"}
+    used |= {"nets/deep/b.py": "from ..c import y", "mine.py": "import nets, json, torch, common.data, not_installed"}
+    Path("nets/deep").mkdir(parents=True)
+    for name, text in (used | {"nets/unused.py": ""}).items():
+        Path(name).write_text(text)
+    assert code.files_of(Path("mine.py")).keys() == used.keys()
+    code.save_code(Path("mine.py"), Path("run"))
+    edit("nets/c.py", "import nets.a", "import nets.a; y = 2")
+    assert code.changed_files(Path("mine.py"), Path("run")) == [Path("nets/c.py")]
+
+
+def test_a_baseline_records_its_networks_and_the_recipe():
+    assert {"baselines/supervised.py", "laptop_recipe/policy.py"} <= code.files_of(ROOT / "baselines/bc.py").keys()
 
 
 @pytest.mark.parametrize(
-    ("name", "old", "new"), [("skeleton", "nn.ReLU", "nn.GELU"), ("supervised", "F.mse_loss", "F.l1_loss")]
+    "script",
+    ["lapo.py", pytest.param("lapo_slots.py", marks=pytest.mark.slow)],
 )
-def test_a_baseline_notices_a_change_of_its_networks_or_loss(name, old, new, train_bc):
-    train_bc()
-    path = Path(f"baselines/{name}.py")
-    edit(path, old, new)
-    with pytest.raises(UserError, match=f"{path} was edited"):
-        train_bc()
-    releases.add([path])
-    with pytest.raises(Executed, match=f"^{BC_RUN}/bc.py"):
-        train_bc()
+def test_lam_from_gives_the_run_that_training_stage_1_again_gives(script):
+    command = f"{script} {TINY}"
+    if script == "lapo_slots.py":
+        command += " --dino-model test_vit --dino-weights random --dino-image-size 32 --slots-updates 2"
+        command += " --slots-starts 2 --lam-labels 60 --slot-dim 8 --renderer-dim 8 --lam-dim 8"
+    source, own, taken = (Path("runs", Path(script).stem, "planted", name, "seed1") for name in ("x", "own", "taken"))
+    python(f"{command} --stages lam")
+    python(f"{command} --policy-lr 0.01 --history 3 --variant own")
+    python(f"{command} --policy-lr 0.01 --history 3 --variant taken --lam-from {source}")
+    for stage in ("lam.pt", "policy-40.pt"):
+        torch.testing.assert_close(*(torch.load(run / stage)["model"] for run in (own, taken)), rtol=0, atol=0)
+    assert [line for line in read_metrics(taken) if line["stage"] == "lam"] == [
+        line for line in read_metrics(source) if line["stage"] == "lam"
+    ]
+    result = read_json(taken / "result.json")
+    assert (result["lam_from"], result["args"]["history"]) == (str(source), 3)
+    shutil.rmtree(source)
+    assert TrainedRun(taken, "cpu").actions(FRAMES).shape == (3, 2)
 
 
-def test_a_baseline_loads_with_the_networks_that_it_had(train_bc):
-    edit(Path("baselines/supervised.py"), "return self.decoder(", "return 0 * self.decoder(")
-    train_bc()
-    policy = load_policy(BC_RUN, dataset_meta(BC_RUN), torch.device("cpu"), None)
-    assert not policy(torch.full((1, 3, 32, 32, 3), 200, dtype=torch.uint8)).any()
-    assert Path(importlib.import_module("baselines.supervised").__file__).is_relative_to(ROOT)
-
-
-def test_an_older_baseline_run_continues_only_with_released_modules(train_bc, capsys):
-    train_bc()
-    shutil.rmtree(BC_RUN / "baselines")
-    edit(Path("baselines/skeleton.py"), "nn.ReLU", "nn.GELU")
-    with pytest.raises(UserError, match=r"skeleton\.py was edited"):
-        train_bc()
-    edit(Path("baselines/skeleton.py"), "nn.GELU", "nn.ReLU")
-    train_bc()
-    assert "is finished\n" in capsys.readouterr().out
-
-
-def test_a_false_start_of_a_baseline_keeps_no_module(train_bc):
-    with pytest.raises(UserError, match="positive numbers"):
-        train_bc("--num-labels", "0")
-    edit(Path("baselines/skeleton.py"), "nn.ReLU", "nn.GELU")
-    train_bc()
-    assert "nn.GELU" in (BC_RUN / "baselines/skeleton.py").read_text()
+def test_lam_from_refuses_other_data_settings_and_code_of_stage_1(data_dir):
+    python(f"lapo.py {TINY} --stages lam")
+    take = f"mine.py {TINY} --lam-from {LAPO}"
+    shutil.copytree(data_dir, "other")
+    write_json(Path("other/planted/meta.json"), read_json(data_dir / "planted/meta.json") | {"fps": 7})
+    for flags, cause in {"--lam-lr 0.5": "lam_lr was", "--seed 2": "seed was", "--data-dir other": "data.fps"}.items():
+        with pytest.raises(UserError, match=f"other data or other settings of stage 1: {cause}"):
+            python(f"{take} {flags}")
+    with pytest.raises(UserError, match="no run with a finished latent action model"):
+        python(f"mine.py {TINY} --lam-from runs")
+    edit("mine.py", "policy_criterion(F.mse_loss)", "policy_criterion(F.l1_loss)")
+    python(take)
+    edit("mine.py", *LOSS)
+    with pytest.raises(UserError, match="differs from its code in more than the policy"):
+        python(f"{take} --variant y")
