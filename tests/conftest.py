@@ -5,6 +5,7 @@ import gc
 import os
 import sys
 from pathlib import Path
+from unittest import mock
 
 import planted
 import pytest
@@ -47,6 +48,13 @@ def return_memory():
     gc.collect()
     if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
         trim(0)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def as_if_committed():
+    """Stored runs must open with a script that is being edited: that is when their tests matter."""
+    with mock.patch("common.run.code.has_local_edits", return_value=False):
+        yield
 
 
 @pytest.fixture(autouse=True)

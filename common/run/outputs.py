@@ -36,19 +36,19 @@ def has_pixel_fdm(model: nn.Module) -> bool:
 
 
 def of_lam(
-    model: nn.Module,
+    model: Any,
     encode: Callable[[Batch], Tensor],
-    rows: Callable[[Batch], dict[str, Tensor]] | None,
+    inputs: Callable[[Batch], Tensor],
     size: int,
     device: torch.device,
 ) -> Functions:
-    """The latent actions, and the predicted frames if the rows of world_model.png have them."""
+    """The latent actions, and the frames that an FDM of pixels predicts. inputs: the script's `model_inputs`."""
     masks = torch.full((SAMPLES, 4, size * size // 8), MASK_BYTE, dtype=torch.uint8, device=device)
     k = torch.ones(SAMPLES, dtype=torch.int64, device=device)
     batch = {"frames": fixed_frames(4, size, device), "masks": masks, "k": k}
     functions: Functions = {"latent actions": lambda: encode(batch)}
-    if rows and has_pixel_fdm(model):
-        functions["predicted frames"] = lambda: rows(batch)["predicted"]
+    if has_pixel_fdm(model):
+        functions["predicted frames"] = lambda: model.predict(inputs(batch), encode(batch))
     return functions
 
 
@@ -82,7 +82,7 @@ def store(folder: Path, functions: Functions) -> None:
             continue
         if values.isfinite().all():
             noise = distance(some_values(function, seed=1), values)
-            stored[name] = {"tolerance": ROUNDING + 3 * noise, "values": values.tolist()}
+            stored[name] = {"tolerance": ROUNDING + 3 * noise, "values": values.round(decimals=6).tolist()}
     write_json(folder / FILE, stored)
 
 

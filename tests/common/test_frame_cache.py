@@ -80,5 +80,5 @@ def test_an_unusable_folder_is_one_line(dataset, tmp_path, monkeypatch):
     with pytest.raises(UserError, match=r"file/planted.* does not open"):
         share(dataset, tmp_path / "file")
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=1000))
-    with pytest.raises(UserError, match=r"needs .* GB, .* are free"):
+    with pytest.raises(UserError, match=r"to write, .* free; make room"):
         share(dataset, tmp_path)

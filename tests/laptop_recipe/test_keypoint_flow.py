@@ -8,8 +8,7 @@ import torch
 import lapo
 import masklam
 from common.cli import UserError
-from laptop_recipe import networks
-from laptop_recipe.keypoint_flow import MOTION_GAIN, Keypoints, KeypointWarp
+from laptop_recipe.keypoint_flow import MOTION_GAIN, Keypoints, KeypointWarp, random_views
 
 
 def arguments(script, **changes):
@@ -25,7 +24,7 @@ def dot(row, column):
 @pytest.mark.parametrize("bfloat16", [False, True])
 @torch.no_grad()
 def test_a_keypoint_on_the_agent_predicts_its_later_frame(bfloat16):
-    idm, fdm = Keypoints(3, 1, 8).eval(), KeypointWarp(1, 32, 8)
+    idm, fdm = Keypoints(3, 1, 32, 8, None).eval(), KeypointWarp(3, 1, 32, 8, None)
     for convolution in list(idm)[::3]:
         torch.nn.init.dirac_(convolution.weight).mul_(10)
     for weight in fdm.parameters():
@@ -33,7 +32,7 @@ def test_a_keypoint_on_the_agent_predicts_its_later_frame(bfloat16):
     window = torch.stack([dot(20, 0), dot(0, 0), dot(20, 4), dot(0, 0), dot(16, 4), dot(0, 0), dot(16, 12)])[None]
     with torch.autocast("cpu", enabled=bfloat16):
         z = idm(window)
-        predicted = fdm(window[:, 2], z)
+        predicted = fdm(window, z)
     assert (16 * (z[0, :2] + 1)).tolist() == [6, 22]
     assert (16 * z[0, 2:] / MOTION_GAIN).tolist() == [4, 0, 0, -4, 8, 0]
     torch.testing.assert_close(predicted, window[:, -1])
@@ -41,7 +40,7 @@ def test_a_keypoint_on_the_agent_predicts_its_later_frame(bfloat16):
 
 @torch.no_grad()
 def test_pixels_follow_the_keypoint_that_ends_nearest():
-    fdm = KeypointWarp(1, 32, 16)
+    fdm = KeypointWarp(3, 1, 32, 16, None)
     for weight in fdm.parameters():
         weight.zero_()
     z = torch.zeros(4, 2, 2)
@@ -50,11 +49,12 @@ def test_pixels_follow_the_keypoint_that_ends_nearest():
     assert fdm.flow(z.view(1, -1), 32)[0, 0, 16, [4, 28]].tolist() == pytest.approx([-1, 1])
 
 
-def test_the_target_and_its_mask_have_the_view_that_the_idm_sees():
+def test_each_frame_gets_a_view_of_its_own_with_its_mask():
     torch.manual_seed(0)
-    window = networks.with_target(dot(12, 12)[0].repeat(2, 7, 4, 1, 1), True, True)
-    assert window[:, 3].equal(window[:, -1]) and window[:, :, 0].equal(window[:, :, 3])
-    assert not window[:, 3].allclose(window[:, 2]) and not window[0].allclose(window[1])
+    window = dot(12, 12)[0].repeat(2, 7, 4, 1, 1)
+    views = random_views(window)
+    assert views[:, :, 0].equal(views[:, :, 3]) and window[:, 2].equal(window[:, -1])
+    assert not views[:, -1].allclose(views[:, 2]) and not views[0].allclose(views[1])
 
 
 @pytest.mark.parametrize("script", [lapo, masklam])

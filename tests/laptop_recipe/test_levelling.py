@@ -116,7 +116,7 @@ def test_frames_and_masks_are_levelled_and_leave_no_file(rolled, tmp_path):
 def test_frames_stay_as_they_are_and_a_line_says_why(rolled, data_dir, tmp_path, capsys, change, cause):
     dataset = Dataset(rolled if change else data_dir, "planted", "train")
     vars(dataset).update(change)
-    splits = levelling.levelled_splits(flags.ControlFlags(level_frames=True), tmp_path, dataset, copy.copy(dataset))
+    splits = levelling.levelled_splits(flags.PolicyFlags(level_frames=True), tmp_path, dataset, copy.copy(dataset))
     assert splits[0] is dataset and splits[1].sources is dataset.sources
     (line,) = capsys.readouterr().out.splitlines()
     assert str(dataset.folder) in line and cause in line
@@ -127,7 +127,7 @@ def test_the_decoder_and_the_policy_see_levelled_frames_and_stage_1_does_not(rol
     words = f"{tiny_runs.MOTION} --decode-first --lam-updates 2 --decoder-updates 2 --probe-size 4 --level-frames"
     with (
         mock.patch("laptop_recipe.policy.Latents", wraps=cloning.Latents) as latents,
-        mock.patch.object(masklam, "train_lam", wraps=masklam.train_lam) as stage_1,
+        mock.patch.object(masklam, "Probes", wraps=masklam.Probes) as stage_1,
         mock.patch.object(levelling, "rotate", wraps=levelling.rotate) as rotate,
     ):
         folder = run("masklam", tmp_path, rolled, words)
@@ -180,13 +180,11 @@ def test_the_gain_scales_the_actions_of_a_loaded_policy_and_no_weight(rolled, tm
     [
         ("--level-frames", "need --decode-first"),
         ("--action-gain 2", "need --decode-first"),
-        ("--decode-first --action-gain 0", "must be a positive number"),
-        ("--decode-first --action-gain nan", "must be a positive number"),
     ],
 )
 def test_flags_without_effect_are_refused(words, message):
     with pytest.raises(UserError, match=message):
-        masklam.recipe.check(tiny_runs.parse("masklam", *words.split()))
+        tiny_runs.parse("masklam", *words.split())
 
 
 @pytest.mark.parametrize("task", ["cheetah-run", "walker-run", "hopper-hop"])

@@ -1,6 +1,7 @@
 """--part-motion: z begins with the measured motion of what the IDM attends to."""
 
 import dataclasses
+from types import SimpleNamespace
 from unittest import mock
 
 import numpy as np
@@ -37,7 +38,7 @@ def test_each_part_has_the_motion_where_it_looks():
 
 @torch.no_grad()
 def test_z_is_the_motion_after_t_and_a_context_that_ends_at_the_next_frame():
-    idm = PartMotion(3, 1, 32, 8).eval()
+    idm = PartMotion(3, 1, 32, 8, SimpleNamespace(idm_mask=False)).eval()
     idm.coarse_scores.weight.zero_()
     idm.fine_scores[1].weight.zero_()
     path = [(12, 16), (13, 16), (14, 16), (14.5, 16), (14.5, 15.5), (14.5, 15), (14, 14.5)]

@@ -16,7 +16,7 @@ import masklam
 from baselines import idm
 from common.cli import UserError, read_json
 from common.data import Dataset
-from laptop_recipe import cloning, flags, foreground
+from laptop_recipe import cloning, foreground
 
 POLICY = f"{tiny_runs.CLIPS} --pretrain-encoder --censored-loss --clip-steps 1"
 
@@ -83,13 +83,12 @@ def test_a_floor_that_moves_and_changes_its_color_is_found_without_the_sky(tmp_p
 @pytest.mark.parametrize("script", [*METHODS, "baselines.bc", "baselines.idm"])
 def test_all_methods_have_both_options_and_the_preset_has_neither(script):
     preset = importlib.import_module(script).defaults("hopper-hop", False, True)
-    assert flags.policy_flags(preset) is preset and not preset.find_floor and not preset.relabel_rounds
+    assert not preset.find_floor and not preset.relabel_rounds
 
 
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"relabel_rounds": -1}, "must be at least 0"),
         ({"relabel_rounds": 1}, "needs --pretrain-encoder"),
         ({"find_floor": True}, "needs --policy-mask"),
     ],

@@ -3,20 +3,16 @@
 import importlib
 import runpy
 import sys
-from dataclasses import replace
 from unittest import mock
 
 import pytest
 import tyro
 from checkout import ROOT
 
-import lapo
 from baselines import bc, idm
-from lamtools.experiments import benchmark
-from lamtools.experiments.paper import suite_of
-from lamtools.experiments.records import read_record
-from lamtools.experiments.rows import SCRIPTS
-from laptop_recipe import flags
+from benchmarks.records import untuned
+from common.cli import read_json
+from lamtools.experiments import protocol
 
 TUNING = ROOT / "benchmarks/results/tuning.jsonl"
 SUITES = {"walker-run": "hopper-hop", "push": "pick-place"}  # the grid's task, and another of its suite
@@ -111,15 +107,3 @@ def test_it_does_not_reach_a_stage_1_that_always_had_its_own(script, monkeypatch
         command_args(f"{script} --env push --laptop {flag}", monkeypatch) for flag in ("", "--weight-decay 7")
     )
     assert given.lam_weight_decay == plain.lam_weight_decay is not None
-
-
-@pytest.mark.parametrize("table", ["LAPTOP_LAM", "LAPTOP_DMW"])
-def test_a_programs_value_in_a_table_overrules_the_tuned_one(table):
-    with mock.patch.dict(getattr(lapo, table, None) or getattr(flags, table), lam_lr=0.02, weight_decay=0.7):
-        args = lapo.defaults("push", False, True)
-    assert (args.lam_lr, args.lam_weight_decay, args.warp) == (0.02, None, False)
-
-
-def test_a_program_can_add_keypoints_to_lapos_preset():
-    args = replace(lapo.defaults("push", False, True), keypoint_flow=True)
-    assert (args.warp, args.max_offset) == (True, 4)

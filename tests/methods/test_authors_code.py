@@ -34,7 +34,9 @@ def prepare(name, changes):
     script = importlib.import_module(name)
     args = replace(script.defaults("cheetah-run", False), device="cpu", **changes)
     model = script.LatentActionModel(args, 64, 6)
-    for seed, weight in enumerate(model.parameters()):
+    first = ("encoder.", "target.")  # the order of the authors' LAOM
+    weights = sorted(model.named_parameters(), key=lambda item: not item[0].startswith(first))
+    for seed, (_, weight) in enumerate(weights):
         weight.data = uniform(seed, weight.shape) * (2 / weight[0].numel()) ** 0.5
     batch = {"frames": (128 + 127 * uniform(1, (4, 7, 64, 64, 3))).byte(), "action": uniform(2, (2, 6))}
     batch |= {"masks": (128 + 127 * uniform(3, (4, 7, 512))).byte(), "flow": uniform(4, (4, 3, 64, 64)).abs()}

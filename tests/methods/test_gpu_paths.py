@@ -16,7 +16,6 @@ from torchvision.models.optical_flow import raft_large
 import label_actions
 import lapo
 from common import pictures
-from common.run import releases
 from lamtools.segmentation.student import Student
 
 pytestmark = pytest.mark.slow
@@ -59,7 +58,7 @@ def run_main(script: str, data_dir: Path, updates: int, flags: str) -> None:
 
 
 def test_no_script_is_left_out():
-    scripts = without_users_scripts(releases.saved_by_runs(ROOT))
+    scripts = without_users_scripts([*ROOT.glob("*.py"), *ROOT.glob("baselines/*.py")])
     training = [path for path in scripts if " = Run(" in path.read_text()]
     assert {path.stem for path in training} == {name.rpartition(".")[2] for name in SCRIPTS}
 

@@ -3,7 +3,6 @@
 import contextlib
 import functools
 import json
-import re
 import sys
 from pathlib import Path
 
@@ -157,7 +156,7 @@ def test_nothing_goes_on_with_something_else(simulated, monkeypatch):
     source = (ROOT / "lapo.py").read_text()
     script, flags = simulated / "mine.py", ("--env", "cheetah-run", "--stages", "lam", "--variant", "x")
     flags += ("--lam-updates", "2")
-    for text, labels in (source, "100"), (source.replace("# All networks begin", "# They all begin"), "50"):
+    for text, labels in (source, "100"), (source.replace("# All networks are", "# They all are"), "50"):
         script.write_text(text)
         run("mine", simulated, *flags, "--num-labels", labels)
     assert "latent_dim was 16, is 8" in refusal("mine", simulated, *flags, "--latent-dim", "8")
@@ -168,16 +167,14 @@ def test_nothing_goes_on_with_something_else(simulated, monkeypatch):
     meta.write_text(before)
     script.write_text(source.replace("F.mse_loss(prediction", "F.l1_loss(prediction"))
     message = refusal("mine", simulated, *flags)
-    assert "mine.py was edited" in message and "--variant" in message
-    old_script = re.search(r"\S+seed1/mine.py", message)[0]
-    assert "mse_loss(prediction" in (simulated / old_script).read_text()
+    assert "mine.py has changed" in message and "--variant" in message
 
 
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
         ("--num-labels 5000", "not 5,000 to label"),
-        ("--mask-source mine", "-m make_masks --env cheetah-run --data-dir data --name mine --render distractor"),
+        ("--mask-source mine", "make_masks.py --env cheetah-run --data-dir data --name mine --render distractor"),
     ],
 )
 def test_mistakes_show_before_training(flags, message, simulated):

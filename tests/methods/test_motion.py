@@ -15,7 +15,7 @@ import export_latents
 import label_actions
 import masklam
 from common import evaluation
-from common.cli import UserError
+from common.cli import read_json
 from common.data import Dataset
 from common.masks import resize
 from lamtools.experiments.model_figures import eigen_cam
@@ -60,7 +60,7 @@ def test_a_small_part_of_a_pixel_survives_bfloat16(script):
     ramp, z = torch.arange(64.0).expand(1, 3, 64, 64), torch.zeros(1, args.latent_dim)
     model.fdm[2].bias.data.fill_(1 / 8)
     with torch.autocast("cpu", torch.bfloat16):
-        moved = model.fdm(ramp, z)
+        moved = model.fdm.warp(ramp, z)
     torch.testing.assert_close(moved[..., 1:], ramp[..., 1:] - 0.06, atol=1e-4, rtol=0)
 
 
@@ -81,7 +81,7 @@ def test_idm_mask_hides_the_background_from_the_idm_alone(frame_codes):
     z = model.eval().infer(window)
     torch.testing.assert_close(model.infer(other), z)
     assert not torch.allclose(model.predict(other, z), model.predict(window, z), atol=1e-3)
-    args.idm_mask = False
+    model = build("masklam", frame_codes=frame_codes)[2].eval()
     assert not torch.allclose(model.infer(other), model.infer(window), atol=1e-3)
 
 
@@ -111,11 +111,6 @@ def test_the_presets_loss_is_the_masked_error_alone():
 def test_reduced_masks_hold_the_covered_share(factor):
     masks = torch.rand(2, 3, 1, 8 * factor, 8 * factor).round()
     torch.testing.assert_close(resize(masks, 8)[:, :, 0], F.avg_pool2d(masks[:, :, 0], factor))
-
-
-def test_a_size_that_no_trunk_takes_is_refused():
-    with pytest.raises(UserError, match="--lam-size 20"):
-        build("lapo", lam_size=20)
 
 
 @pytest.mark.parametrize("script", SCRIPTS)

@@ -10,15 +10,15 @@ import planted
 import pytest
 import tiny_runs
 import torch
-from lamtools.segmentation.foreground import Foreground, with_masks_of
 from tiny_runs import CLIPS, MASKED
 
 import masklam
-from common import cloning
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset
 from common.masks import iou
 from lamtools.segmentation.student import Student, save_student
+from laptop_recipe import cloning
+from laptop_recipe.foreground import Foreground, with_masks_of
 from trained.control import Controller
 from trained.inference import TrainedRun
 
@@ -156,7 +156,7 @@ def test_a_methods_run_acts_alike_on_a_video_and_frame_by_frame(scenes, tmp_path
     np.testing.assert_allclose([controller(frame) for frame in frames], actions, atol=1e-3)
 
 
-def test_commands_from_before_the_preset_had_a_policy_mask_need_no_masks(tmp_path, capsys):
+def test_the_presets_policy_mask_yields_to_a_dataset_without_masks(tmp_path, capsys):
     folder = (planted.write(tmp_path, train=2, test=2) / "planted").rename(tmp_path / "cheetah-run")
     for path in folder.glob("*/*.h5"):
         with h5py.File(path, "r+") as file:
@@ -172,12 +172,19 @@ def test_commands_from_before_the_preset_had_a_policy_mask_need_no_masks(tmp_pat
 
 
 @pytest.mark.parametrize("is_censored", [False, True])
-def test_the_censored_loss_finds_a_clipped_linear_policy(is_censored):
-    z = torch.linspace(-1, 1, 200)[:, None]
-    decoder = torch.nn.Linear(1, 1)
-    args = masklam.Args(censored_loss=is_censored, decoder_updates=300, decoder_lr=0.2, weight_decay=0, compile=False)
-    masklam.train_decoder(mock.Mock(load=lambda stage: None), args, decoder, z, (5 * z).clamp(-1, 1))
-    assert decoder.weight.item() == pytest.approx(5 if is_censored else 1.48, abs=0.3)
+def test_the_decoders_censored_loss_ignores_overshooting(is_censored, data_dir):
+    class Overshoot(torch.nn.Linear):
+        def forward(self, z):
+            return 0 * super().forward(z) + 3
+
+    def train(run, args, stage, model, loss, batches):
+        losses.append(loss({"z": next(batches(start=0))["z"], "action": torch.ones(args.batch_size, 2)})["loss"])
+
+    losses, dataset = [], Dataset(data_dir, "planted", "train")
+    latents = cloning.Latents(lambda batch: batch["action"], dataset, ["action"], CPU)
+    stages = masklam.recipe.stages(Overshoot, masklam.orthogonal_init, train, masklam.decoder_loss)
+    stages.decode_videos(mock.Mock(), masklam.Args(censored_loss=is_censored), 50, latents, latents)
+    assert losses == [0 if is_censored else 4]
 
 
 def test_censoring_forgives_only_overshooting_the_actions_own_limit():

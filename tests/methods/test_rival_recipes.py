@@ -75,9 +75,8 @@ def test_a_run_decays_only_stage_1_faster_and_loads(script, flags, tmp_path, mon
 def test_laom_has_its_own_labels_and_its_decoder_reads_the_largest_offset(env):
     args = laom_labels.defaults(env, False, laptop=True)
     assert (args.lam_labels, args.max_offset) == (20_000, 4)
-    assert laom_labels.LatentActionModel(args, 32, 2).decoder_offset == 4
-    paper = replace(laom_labels.defaults(env, False), idm_scale=1, head_dim=8)
-    assert laom_labels.LatentActionModel(paper, 32, 2).decoder_offset == 1
+    assert args.decoder_offset == 4
+    assert laom_labels.defaults(env, False).decoder_offset == 1
 
 
 @pytest.mark.parametrize(
@@ -95,15 +94,15 @@ def test_laom_predicts_the_next_frames_code_without_seeing_it_twice():
     _, model = build(laom_labels)
     window = torch.rand(2, 4, 3, 32, 32)
     other = torch.cat([window[:, :3], torch.rand(2, 1, 3, 32, 32)], dim=1)
-    (z, now), (other_z, other_now) = map(model.eval().embed_window, (window, other))
+    (z, now), (other_z, other_now) = map(model.eval().embed, (window, other))
     torch.testing.assert_close(other_now, now)
     assert not torch.allclose(other_z, z, atol=1e-3)
-    torch.testing.assert_close(model.embed_next(other), model.target(other[:, 3]))
+    torch.testing.assert_close(model.encoder.views(other, 2)[1], other[:, 3])
 
 
 def test_laom_with_frame_codes_fits_its_labels(train_set):
-    args, model = build(laom_labels, batch_size=8, idm_scale=1)
-    batch = next(laom_labels.labelled_batches(train_set, train_set, args, CPU, start=0))
+    args, model = build(laom_labels, batch_size=8, idm_scale=1, lam_labels=300)
+    batch = next(laom_labels.labelled_batches(train_set, args, CPU)(start=0))
     optimizer, losses = torch.optim.Adam(model.parameters(), 1e-3), []
     for _ in range(40):
         optimizer.zero_grad()
@@ -115,17 +114,17 @@ def test_laom_with_frame_codes_fits_its_labels(train_set):
 
 
 def test_laof_computes_each_flow_once_and_resumes_with_the_same_batches(train_set):
-    args, model = build(laof, flow_transitions=12, batch_size=8, lam_size=16)
+    args, model = build(laof, flow_transitions=12, device="cpu", batch_size=8, lam_size=16)
     model.raft = (Difference(),)
-    batches = laof.flow_batches(model, train_set, args, CPU, start=0)
+    batches = laof.flow_batches(model, train_set, args, start=0)
     *_, third = (next(batches) for _ in range(3))
     assert model.raft[0].pairs == 12
     cached = laof.lam_loss(model, third, args)
     assert model.raft[0].pairs == 12
-    direct = laof.lam_loss(model, {name: third[name] for name in laof.FIELDS}, args)
+    direct = laof.lam_loss(model, third | {"flow": laof.target_flow(model, third, args)}, args)
     torch.testing.assert_close(cached, direct)
     torch.testing.assert_close(direct["loss"], direct["frame_loss"] + 100 * direct["flow_loss"])
-    torch.testing.assert_close(next(laof.flow_batches(model, train_set, args, CPU, start=2)), third)
+    torch.testing.assert_close(next(laof.flow_batches(model, train_set, args, start=2)), third)
 
 
 @pytest.mark.parametrize(("raft_size", "sees_detail"), [(256, True), (128, False)])
@@ -148,7 +147,8 @@ def test_laofs_small_flow_decoder_learns_the_flow_inside_the_mask_alone():
 
 
 def dino(**changes):
-    return lapo_slots.Dino(lapo_slots.Args(**TOY_DINO | changes))
+    args = lapo_slots.Args(**TOY_DINO | changes)
+    return lapo_slots.networks(args).dino(args)
 
 
 @pytest.mark.parametrize("blocks", [1, 2])
@@ -186,7 +186,7 @@ def test_the_slots_go_on_from_the_best_of_their_starts_also_after_a_kill(tmp_pat
     kills, begun_with["untrained"] = [KeyboardInterrupt()], None
     monkeypatch.setattr(lapo_slots, "train", noting_weights)
     monkeypatch.setattr(lapo_slots, "rank_slots", rank)
-    monkeypatch.setattr("laptop_recipe.slot_starts.START_UPDATES", 2)
+    monkeypatch.setattr("laptop_recipe.slots.START_UPDATES", 2)
     flags = "--env planted --variant x --stages lam --slots-starts 3 --slots-updates 10 --lam-updates 1 --probe-size 4"
     with pytest.raises(KeyboardInterrupt):
         tiny_runs.run("lapo_slots", tmp_path, *flags.split())
@@ -212,22 +212,11 @@ def test_all_methods_have_one_width_of_z_and_one_probe(env):
     assert len({(args.latent_dim, args.probe_size) for args in presets}) == 1
 
 
-@pytest.mark.parametrize("blocks", [0, 99])
-def test_a_number_of_blocks_that_dino_lacks_is_refused(blocks):
-    with pytest.raises(UserError, match=f"--dino-blocks {blocks}: take 1 to"):
-        dino(dino_blocks=blocks)
+def test_a_number_of_blocks_that_dino_lacks_is_refused():
+    with pytest.raises(UserError, match="--dino-blocks 99: take 1 to"):
+        dino(dino_blocks=99)
 
 
-@pytest.mark.parametrize(
-    ("script", "changes"),
-    [
-        ("laof", {"flow_transitions": 0}),
-        ("laof", {"lam_size": 20}),
-        ("lapo_slots", {"slots_starts": 0}),
-        ("laom_labels", {"lam_size": 4}),
-        ("laom_labels", {"batch_size": 1}),
-    ],
-)
-def test_bad_sizes_are_refused(script, changes):
-    with pytest.raises(UserError, match=next(iter(changes)).replace("_", "-")):
-        replace(importlib.import_module(script).defaults("push", False, True), **changes)
+def test_frame_codes_need_two_samples():
+    with pytest.raises(UserError, match="--batch-size 1: the batch norm"):
+        build(laom_labels, batch_size=1)

@@ -136,9 +136,7 @@ def test_commands_of_a_checkout(monkeypatch):
     monkeypatch.chdir(ROOT)
     assert installation.python_command("lapo.py", "a b") == "python lapo.py 'a b'"
     monkeypatch.chdir(ROOT / "docs")
-    monkeypatch.setattr(sys, "argv", ["../masklam.py"])
-    monkeypatch.setattr(sys.modules["__main__"], "__spec__", None, raising=False)
-    assert installation.python_command("lapo.py") == "python ../lapo.py"
+    assert installation.python_command("lapo.py") == shlex.join(["python", str(ROOT / "lapo.py")])
 
 
 def test_every_dependency_has_a_pin_in_its_range():

@@ -1,6 +1,7 @@
 """Imports run downward, and change nothing in the process."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -57,7 +58,7 @@ def test_no_import_runs_upward():
 
 
 def test_nothing_below_a_script_reads_the_command_line():
-    readers = [name for name, path in SOURCES.items() if "." in name and "sys.argv" in path.read_text()]
+    readers = [name for name, path in SOURCES.items() if "." in name and re.search(r"sys\.argv[^`]", path.read_text())]
     assert all('if __name__ == "__main__":' in SOURCES[name].read_text() for name in readers), readers
 
 

@@ -6,11 +6,10 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
-from common.robot import action_columns
-from pose_code import pose_code_only
 from research import edit, python
 
 import label_actions
+from common import action_columns
 from common.cli import UserError
 from common.data import Dataset
 from common.masks import iou

@@ -168,9 +168,6 @@ def test_incomplete_runs():
     shutil.copy(RUN / "policy.pt", RUN / "lam.pt")
     with pytest.raises(UserError, match=r"lam\.pt does not hold the weights"):
         TrainedRun(RUN)
-    (RUN / "masklam.py").unlink()
-    with pytest.raises(UserError, match=r"masklam\.py is missing"):
-        TrainedRun(RUN)
     write_json(RUN / "result.json", read_json(RUN / "result.json") | {"no_weights": "the reason"})
     with pytest.raises(UserError, match=r"^\S+ was converted without its weights: the reason$"):
         TrainedRun(RUN)

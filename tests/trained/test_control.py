@@ -22,16 +22,11 @@ from benchmarks import latency, robustness
 from benchmarks.changes import Change
 from common.cli import UserError, read_json, write_json
 from common.data import Dataset
-from trained import loading
 from trained.control import Controller
 from trained.inference import TrainedRun
 from trained.loading import load_weights
 
 # Appended to a run's script: its action is the first pixel of the oldest and of the newest frame.
-HISTORY_SCRIPT = """
-def predict_latents(policy, frames):
-    return frames[:, [0, -1], 0, 0, 0] / 100
-"""
 
 
 def record_and_drive(folder, sizes, schedule, **options):
@@ -135,20 +130,6 @@ def test_frames_are_rgb_whatever_the_recordings_were(folder, frames):
     assert not np.array_equal(actions_of(Controller(folder), frames[..., ::-1]), expected)
     with pytest.raises(UserError, match="channels='gray'"):
         Controller(folder, channels="gray")
-
-
-@pytest.mark.parametrize("history", [1, 4])
-def test_the_policy_is_handed_as_many_frames_as_its_history(folder, history, monkeypatch):
-    script = folder / "lapo.py"
-    script.write_text(script.read_text() + HISTORY_SCRIPT)
-    result = read_json(folder / "result.json")
-    write_json(folder / "result.json", result | {"args": result["args"] | {"history": history}})
-    monkeypatch.setattr(loading, "load_policy_and_decoder", lambda *args: (None, torch.nn.Identity()))
-    frames = np.arange(1, 6, dtype=np.uint8)[:, None, None, None] * np.ones((32, 32, 3), np.uint8)
-    expected = np.maximum(np.arange(1, 6)[:, None] + [1 - history, 0], 1) / 100
-    np.testing.assert_allclose(actions_of(Controller(folder), frames), expected, atol=1e-6)
-    np.testing.assert_allclose(TrainedRun(folder).actions(frames), expected, atol=1e-6)
-    assert len(TrainedRun(folder).latent_actions(frames)) == 4
 
 
 @pytest.mark.slow

@@ -6,7 +6,9 @@ import shutil
 import numpy as np
 import pytest
 
-from benchmarks import animation
+from benchmarks import animation, cheetahs
+from benchmarks.collect import describe
+from common import installation
 from common.cli import UserError, read_json
 from common.sim.envs import make_test_env
 from lamtools.experiments.records import describe
@@ -40,9 +42,9 @@ def test_a_copy_of_one_loads():
 
 def test_an_edit_of_their_script_is_named(tmp_path, monkeypatch):
     source = (SHIPPED.parent / "masklam.py").read_text()
-    (tmp_path / "masklam.py").write_text(source.replace("z = self.idm(", "z = -self.idm("))
-    monkeypatch.setattr("trained.loading.ROOT", tmp_path)
-    with pytest.raises(UserError, match=r"masklam\.py was edited, and the shipped run masklam-cheetah"):
+    (tmp_path / "masklam.py").write_text(source.replace("return self.idm(", "return -self.idm("))
+    monkeypatch.setitem(installation.SCRIPTS, "masklam", tmp_path / "masklam.py")
+    with pytest.raises(UserError, match=r"masklam-cheetah: with \S+masklam\.py, its latent actions differ"):
         TrainedRun("masklam-cheetah")
 
 

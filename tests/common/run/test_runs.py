@@ -12,11 +12,11 @@ import pytest
 import torch
 from checkout import ROOT
 
-import export_latents
 import masklam
 from common.cli import UserError, write_json
 from common.data import open_split
 from common.run import Run, read_metrics
+from trained.loading import load_run
 
 SOURCE = (ROOT / "masklam.py").read_text()
 DEFAULT = masklam.defaults("planted", quick=True)
@@ -113,7 +113,7 @@ def test_a_torn_line_costs_only_itself(torn, begin):
 @pytest.mark.parametrize(
     ("name", "size"), [("lam.pt", 20_000), ("lam.pt", 2), ("args.json", 0), ("result.json", 50), ("copied.py", 100)]
 )
-def test_a_truncated_file_is_named_in_one_line(name, size, begin):
+def test_a_truncated_file_is_named_in_one_line(name, size, begin, script):
     current = begin()
     current.save("lam", STATE)
     current.record(trained={})
@@ -122,12 +122,12 @@ def test_a_truncated_file_is_named_in_one_line(name, size, begin):
         begin().load("lam")
     if name != "copied.py":
         with pytest.raises(UserError, match=rf"^\S+/{name} .*$"):
-            export_latents.load_run(current.dir)
+            load_run(current.dir, script=script)
 
 
 def test_long_names_are_cut_and_stay_apart(begin):
     changes = {name: 0.123456789 for name, value in vars(DEFAULT).items() if isinstance(value, float)}
-    changes |= {"variant": "", "lam_epochs": 1 / 3, "policy_epochs": 1 / 3}
+    changes |= {"variant": "", "decode_first": True, "lam_epochs": 1 / 3, "policy_epochs": 1 / 3}
     first, other, again = (begin(**changes, eval_steps=steps) for steps in (1, 2, 1))
     assert len(first.result["difference"]) > 255
     assert first.dir == again.dir != other.dir
@@ -138,6 +138,7 @@ def test_a_begun_run_keeps_a_name_with_its_flags_in_another_order(begin):
     first = begin(**flags)
     first.save("lam", STATE)
     assert first.dir.parent.name == "quick_latent-dim=8_no-loss-mask"
+    first.lock.close()
     first.dir.parent.rename(first.dir.parent.with_name("quick_no-loss-mask_latent-dim=8"))
     assert begin(**flags).load("lam")["step"] == 1
     assert not begin(**flags | {"latent_dim": 9}).load("lam")

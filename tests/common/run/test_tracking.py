@@ -87,7 +87,8 @@ def test_a_keypoint_policy_sends_both_stages_and_its_keypoints(finished, tmp_pat
 
 
 def track(folder: Path, **settings) -> Tracker:
-    return Tracker(folder, "first", SimpleNamespace(env="push", **settings), {"script": "lapo"})
+    args = SimpleNamespace(env="push", wandb_project_name=None, wandb_entity=None, **settings)
+    return Tracker(folder, "first", args, {"script": "lapo"})
 
 
 @pytest.fixture

@@ -13,6 +13,7 @@ from research import edit, python
 from common import evaluation, pictures
 from common.cli import UserError, read_json, write_json
 from common.run import code, read_metrics
+from common.run.code import has_local_edits
 from trained.control import Controller
 from trained.inference import TrainedRun
 
@@ -71,13 +72,13 @@ def test_a_finished_run_of_our_script_is_read_only_after_an_update(version, is_e
 
 def test_git_tells_of_local_edits(tmp_path, monkeypatch):
     monkeypatch.setattr(code, "ROOT", tmp_path)
-    assert not code.has_local_edits([Path("mine.py")])
+    assert not has_local_edits([Path("mine.py")])
     git = ["git", "-c", "user.name=test", "-c", "user.email=test@example.org"]
     for words in ("init -q", "add mine.py", "commit -qm first"):
         subprocess.run([*git, *words.split()], check=True)
-    assert not code.has_local_edits([Path("mine.py")])
+    assert not has_local_edits([Path("mine.py")])
     edit("mine.py", *LOSS)
-    assert code.has_local_edits([Path("mine.py")])
+    assert has_local_edits([Path("mine.py")])
 
 
 def test_a_run_resumes_with_its_own_settings_after_a_preset_has_changed():
@@ -131,6 +132,16 @@ def test_code_that_gives_other_outputs_is_refused(old, new, name, load):
     edit("mine.py", old, new)
     with pytest.raises(UserError, match=rf"its {name} .*differ by"):
         load(MINE, "cpu", script="mine.py")
+
+
+def test_a_run_without_outputs_does_not_load_with_an_edited_script_of_ours(monkeypatch):
+    python(f"lapo.py {TINY} --stages lam")
+    change_result(LAPO, stages={})
+    monkeypatch.setattr(code, "has_local_edits", lambda paths: ROOT / "lapo.py" in paths)
+    TrainedRun(LAPO, "cpu")
+    (LAPO / "outputs.json").unlink()
+    with pytest.raises(UserError, match="the project has uncommitted changes; name the file"):
+        TrainedRun(LAPO, "cpu")
 
 
 def test_a_model_that_draws_random_numbers_still_loads():
