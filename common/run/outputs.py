@@ -60,7 +60,7 @@ def of_policy(name: str, act: Callable[[Tensor], Tensor], history: int, size: in
 def some_values(function: Callable[[], Tensor], seed: int) -> Tensor:
     """Evenly spaced values of each sample's output, (SAMPLES, at most VALUES)."""
     with torch.random.fork_rng(devices=[]):
-        torch.manual_seed(seed)
+        torch.default_generator.manual_seed(seed)  # a GPU's generator belongs to the program that loads the run
         values = function().flatten(1).double().cpu()
     return values[:, torch.linspace(0, values.shape[1] - 1, min(VALUES, values.shape[1])).long()]
 

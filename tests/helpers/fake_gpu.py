@@ -14,6 +14,7 @@ from torch.overrides import TorchFunctionMode
 from torch.utils._pytree import tree_leaves, tree_map_only
 
 CUDA = torch.device("cuda:0")
+READS = {"cpu", "item", "tolist", "__bool__", "equal"}
 TRANSFERS = {"to", "copy_", "__setitem__", "_has_compatible_shallow_copy_type", "_parse_to"}
 
 
@@ -33,7 +34,7 @@ class MetaDevice(TorchFunctionMode):
         tensors = [leaf for leaf in tree_leaves((args, kwargs)) if isinstance(leaf, Tensor)]
         if not any(tensor.is_meta for tensor in tensors):
             return func(*args, **kwargs)
-        if name in ("cpu", "item", "tolist", "__bool__") or (name in ("copy_", "__setitem__") and args[0].is_cpu):
+        if name in READS or (name in ("copy_", "__setitem__") and args[0].is_cpu):
             return func(*tree_map_only(Tensor, invent, args), **kwargs)
         is_lookup = name == "__getitem__" and args[0].is_meta  # a GPU takes indices from the CPU
         if name not in TRANSFERS and not is_lookup and any(tensor.is_cpu and tensor.ndim for tensor in tensors):

@@ -5,7 +5,7 @@ from checkout import ROOT
 from drawn_arm import JOINTS, WALL, draw, wander, write_table, write_video
 from PIL import Image
 
-LATENT = "return F.layer_norm(z, z.shape[1:]).tanh() if self.args.latent_tanh else z"
+LATENT = "return self.idm(window)"
 
 
 def film(poses):
@@ -53,7 +53,11 @@ def own_module_edited(out):
     """A copied script imports the researcher's own module, which is edited after the run."""
     first_day(out)
     imports = "from common import evaluation, pictures"
-    write_script(out / "mine.py", (imports, f"{imports}\nfrom my_layers import squash"), (LATENT, "return squash(z)"))
+    write_script(
+        out / "mine.py",
+        (imports, f"{imports}\nfrom my_layers import squash"),
+        (LATENT, "return squash(self.idm(window))"),
+    )
     (out / "my_layers.py").write_text("def squash(z):\n    return z.tanh()\n")
     made(out / "edited/my_layers.py").write_text("def squash(z):\n    return z.relu()\n")
 

@@ -184,7 +184,7 @@ def test_the_gain_scales_the_actions_of_a_loaded_policy_and_no_weight(rolled, tm
 )
 def test_flags_without_effect_are_refused(words, message):
     with pytest.raises(UserError, match=message):
-        tiny_runs.parse("masklam", *words.split())
+        masklam.main(tiny_runs.parse("masklam", *words.split()))
 
 
 @pytest.mark.parametrize("task", ["cheetah-run", "walker-run", "hopper-hop"])

@@ -99,7 +99,7 @@ def test_training_takes_the_segmenters_masks_not_the_datasets(scenes, tmp_path):
 
 
 def test_label_budgets_share_the_segmenters_masks(scenes, tmp_path):
-    with mock.patch("lamtools.segmentation.foreground.with_masks_of", wraps=with_masks_of) as segment:
+    with mock.patch("laptop_recipe.foreground.with_masks_of", wraps=with_masks_of) as segment:
         run_dir = clone(tmp_path, scenes, "--num-labels 50 100 --policy-updates 2")
     assert {"policy-50", "policy-100"} <= read_json(run_dir / "result.json").keys()
     assert segment.call_count == 1

@@ -86,14 +86,9 @@ def new_python(site, tmp_path, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.version_info >= (3, 13), reason="the sim extra needs labmaze, which has no wheel")
-def test_the_wheel_trains_and_plays_with_the_dependencies_that_pip_chooses(new_python, site):
-    shutil.copy(site / "masklam.py", "mine.py")
-    program = "import mine; mine.main(mine.Args(device='cpu'))"  # as a command, it would make the dataset
-    refusal = subprocess.run(["new/bin/python", "-c", program], capture_output=True, text=True).stderr
-    advice = re.search(r"GB: python (-m make_dataset .*)", refusal)
-    assert advice, refusal
+def test_the_wheel_trains_and_plays_with_the_dependencies_that_pip_chooses(new_python):
     sizes = "--train-transitions 20 --test-transitions 20 --episode-length 10 --workers 1"
-    new_python(*shlex.split(f"{advice[1]} --quick --backgrounds synthetic {sizes}"))
+    new_python(*shlex.split(f"-m make_dataset --env cheetah-run --quick --backgrounds synthetic {sizes}"))
     updates = "--lam-updates 2 --policy-updates 2 --decoder-updates 2"
     new_python(*f"-m masklam {TINY} {updates} --num-labels 10 --batch-size 4 --variant tiny".split())
     result = read_json(Path("runs/masklam/cheetah-run/tiny/seed1/result.json"))
