@@ -178,9 +178,10 @@ def compare() -> dict[str, Any]:
 def train_official(args: Args, data_dir: Path, seed: int) -> dict[str, Any]:
     """Stage 1 of a quick run. Its folder is discarded, since lapo_slots.py could not load the checkpoints."""
     with tempfile.TemporaryDirectory() as folder, patch.object(lapo_slots, "VideoSaur", Reference):
-        settings = replace(lapo_slots.defaults(args.env, quick=True), seed=seed, distractors=False, stages="lam")
+        default: Any = lapo_slots.defaults(args.env, quick=True)
+        settings = replace(default, seed=seed, distractors=False, stages="lam")
         lapo_slots.main(
-            replace(settings, data_dir=data_dir, runs_dir=Path(folder), shared_cache_dir=args.shared_cache_dir)  # type: ignore[call-arg]
+            replace(settings, data_dir=data_dir, runs_dir=Path(folder), shared_cache_dir=args.shared_cache_dir)
         )
         result = read_json(next(Path(folder).rglob("result.json")))
     return {"seed": seed} | {name: result.get(name) for name in ("slots", "slot_overlap", "untrained", "trained")}

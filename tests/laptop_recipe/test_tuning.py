@@ -10,9 +10,10 @@ import tyro
 from checkout import ROOT
 
 from baselines import bc, idm
-from benchmarks.records import untuned
-from common.cli import read_json
-from lamtools.experiments import protocol
+from lamtools.experiments import benchmark
+from lamtools.experiments.paper import suite_of
+from lamtools.experiments.records import read_record
+from lamtools.experiments.rows import SCRIPTS
 
 TUNING = ROOT / "benchmarks/results/tuning.jsonl"
 SUITES = {"walker-run": "hopper-hop", "push": "pick-place"}  # the grid's task, and another of its suite

@@ -15,7 +15,6 @@ import export_latents
 import label_actions
 import masklam
 from common import evaluation
-from common.cli import read_json
 from common.data import Dataset
 from common.masks import resize
 from lamtools.experiments.model_figures import eigen_cam

@@ -56,6 +56,16 @@ def test_plain_args_are_the_papers_settings(script):
     assert module.Args() == module.defaults("cheetah-run", quick=False)
 
 
+@pytest.mark.parametrize("script", METHODS)
+def test_the_manual_lists_every_helper_that_a_script_uses(script):
+    text = (ROOT / f"{script}.py").read_text()
+    section = (ROOT / "docs/api.md").read_text().partition("## The helpers that a script imports")[2]
+    imports = [node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.ImportFrom)]
+    names = {alias.name for node in imports if node.module.startswith(("common.", "laptop")) for alias in node.names}
+    names |= set(re.findall(r"\b(?:recipe|evaluation|pictures)\.(\w+)\(", text))
+    assert "Run" in names and not {name for name in names if f"`{name}`" not in section}
+
+
 # This hides the checkout and an installed package, and runs the scripts in one process.
 ALONE = """
 import runpy, sys

@@ -1,4 +1,4 @@
-"""A run is its code: its script, and the user's modules that this imports."""
+"""Tables keep runs of different code apart, and find runs whose variant has a slash."""
 
 import shutil
 from pathlib import Path
@@ -7,11 +7,7 @@ import pytest
 from research import FAST, edit, python
 from written_runs import labels
 
-from lamtools.experiments.runs import read_runs, with_labels
-
 pytestmark = pytest.mark.slow
-
-RUN = Path("runs/mine/d/a/seed1")
 
 
 def test_seeds_of_other_code(case):

@@ -6,6 +6,7 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
+from pose_code import pose_code_only
 from research import edit, python
 
 import label_actions

@@ -6,8 +6,7 @@ import shutil
 import numpy as np
 import pytest
 
-from benchmarks import animation, cheetahs
-from benchmarks.collect import describe
+from benchmarks import animation
 from common import installation
 from common.cli import UserError, read_json
 from common.sim.envs import make_test_env
