@@ -26,19 +26,18 @@ from common.action_columns import Column
 from common.arguments import parse_flags, validate_args
 from common.cli import UserError, keep_settings, refuse_pointer
 from common.tasks import TASKS
-from lamtools.importers.dataset import adding, content, identity, resume, write_dataset
-from lamtools.importers.files import left_out
-from lamtools.importers.readers import second_camera
-from lamtools.importers.readers.arrays import Arrays, read_arrays
-from lamtools.importers.readers.authors import (
+from lamtools.importers import adding, content, identity, left_out, pixels, resume
+from lamtools.importers.arrays import Arrays, read_arrays
+from lamtools.importers.authors import (
     Authors,
     import_published,
     keep_strength,
     published_columns,
 )
-from lamtools.importers.readers.lerobot import Lerobot, read_lerobot
-from lamtools.importers.readers.videos import Videos, read_videos
+from lamtools.importers.dataset import write_dataset
+from lamtools.importers.lerobot import Lerobot, read_lerobot
 from lamtools.importers.recordings import SPLITS, Recording, Settings
+from lamtools.importers.videos import Videos, read_videos
 from lamtools.migrate import legacy
 
 SHARD_BYTES = 250e6
@@ -49,7 +48,7 @@ Source = Videos | Lerobot | Arrays | Authors | legacy.Legacy
 def read(args: Videos | Lerobot | Arrays, only_frames: bool = False) -> list[Recording]:
     """The recordings of a source, with the views of all chosen cameras."""
     if args.second_camera:
-        second_camera.check_flags(args)
+        pixels.check_flags(args)
     if isinstance(args, Videos):
         recordings = read_videos(args, only_frames)
     else:
@@ -61,7 +60,7 @@ def read(args: Videos | Lerobot | Arrays, only_frames: bool = False) -> list[Rec
     if not args.second_camera:
         return recordings
     seconds = read(replace(args, camera=args.second_camera, second_camera=None), only_frames=True)
-    return second_camera.with_second_camera(recordings, seconds, args)
+    return pixels.with_second_camera(recordings, seconds, args)
 
 
 def make(

@@ -42,7 +42,7 @@ from common.arguments import has_switch, parse_flags, validate_args
 from common.cli import UserError, keep_settings, read_json, write_json
 from common.data import Dataset
 from common.device import get_device
-from lamtools.importers.masks.mask_import import import_masks
+from lamtools.importers.mask_import import import_masks
 from lamtools.robot import aligned
 from lamtools.segmentation import sam
 from lamtools.segmentation.carry import Carrier

@@ -1,9 +1,10 @@
-"""The stages of import_data.py. Each imports only from those below it.
+"""The stages of import_data.py.
 
-readers/        one for each source: videos, arrays, LeRobot, the authors' data
-dataset/        cutting recordings into episodes; writing, resuming and growing a dataset
-recordings.py   the flags of all sources, and what a reader returns
-masks/          reading masks that were made elsewhere
-files/          finding and opening what is on disk
-actions/        tables of actions, and the kinds of their columns
+videos, lerobot, arrays, authors   a reader for each source; `recordings` has their flags, and what they return
+folders, stores, layouts, pixels   finding the frames on disk, and converting them
+actions, tables, clock             action files; `companions` finds each recording's
+masks, mask_rules, mask_import     masks that were made elsewhere
+identity, columns, episodes        from recordings to episodes: copies, the kinds of actions, the time step, the splits
+dataset, resume, adding, content   writing, resuming, growing and checking a dataset
+sources                            from a dataset back to its recordings
 """

@@ -17,8 +17,8 @@ from common import media
 from common.action_columns import Column
 from common.cli import UserError
 from common.system import cpu_count
-from lamtools.importers.actions.clock import Log
-from lamtools.importers.files import left_out
+from lamtools.importers import left_out
+from lamtools.importers.clock import Log
 from lamtools.importers.masks import Masks
 
 SPLITS = ("train", "test")

@@ -12,12 +12,12 @@ from typing import Any
 import numpy as np
 
 from common.cli import UserError
-from lamtools.importers.dataset.episodes import cut
-from lamtools.importers.dataset.resume import source_kind
-from lamtools.importers.readers.arrays import Arrays, read_arrays
-from lamtools.importers.readers.lerobot import Lerobot, read_lerobot
-from lamtools.importers.readers.videos import Videos, read_videos
+from lamtools.importers.arrays import Arrays, read_arrays
+from lamtools.importers.episodes import cut
+from lamtools.importers.lerobot import Lerobot, read_lerobot
 from lamtools.importers.recordings import Recording
+from lamtools.importers.resume import source_kind
+from lamtools.importers.videos import Videos, read_videos
 from lamtools.robot.sources import UNKNOWN_FRAME
 
 IRRELEVANT = {"folder", "action", "actions", "action_columns", "action_shift", "masks", "mask_labels", "pixel_range"}

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 
 from common.cli import UserError, parse_json
-from lamtools.importers.actions.tables import Table, read_table, read_text
+from lamtools.importers.tables import Table, read_table, read_text
 
 CORNER_NAMES = (
     ("x0", "y0", "x1", "y1"),

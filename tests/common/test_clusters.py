@@ -36,7 +36,7 @@ WITHOUT_LOCKS = """
 import os, pathlib, h5py, numpy, pytest, test_clusters
 from common.cli import write_arrays
 from common.data import open_arrays
-from lamtools.importers.files.stores import open_store
+from lamtools.importers.stores import open_store
 
 for number in ("524", "37"):
     os.environ["FLOCK_ERRNO"] = number

@@ -21,8 +21,7 @@ from PIL import Image
 import import_data
 from common.action_columns import decode, from_meta
 from common.data import Dataset
-from lamtools.importers.dataset.export import write_tables
-from lamtools.importers.dataset.sources import frame_sources
+from lamtools.importers.sources import frame_sources, write_tables
 
 T = 12
 CAMERA = "observation.images.top"

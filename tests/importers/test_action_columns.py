@@ -11,9 +11,8 @@ from import_inputs import ACTIONS, FRAMES, T, decoded_actions, new, run, write_v
 
 from common.action_columns import KINDS, Column, decode, encode, from_meta
 from common.cli import UserError
-from lamtools.importers.actions.action_kinds import infer_columns
-from lamtools.importers.dataset.columns import normalise_actions
-from lamtools.importers.dataset.episodes import make_episodes
+from lamtools.importers.columns import infer_columns, normalise_actions
+from lamtools.importers.episodes import make_episodes
 from lamtools.importers.recordings import Recording, Settings
 
 N = 600

@@ -24,9 +24,9 @@ from PIL import Image
 from common.action_columns import decode, from_meta
 from common.cli import UserError
 from common.data import Dataset
-from lamtools.importers.dataset import adding
-from lamtools.importers.dataset.sources import frame_sources
-from lamtools.importers.masks.mask_import import import_masks
+from lamtools.importers import adding
+from lamtools.importers.mask_import import import_masks
+from lamtools.importers.sources import frame_sources
 from lamtools.robot.sources import read_listing
 
 

@@ -9,7 +9,7 @@ from import_inputs import ACTIONS, FRAMES, by_recording, export, new, run, write
 
 from common.cli import UserError
 from lamtools.importers.actions import load_actions
-from lamtools.importers.dataset.episodes import cut
+from lamtools.importers.episodes import cut
 from lamtools.importers.recordings import Recording, Settings
 
 COUNT = 60  # frames, at 30 per second

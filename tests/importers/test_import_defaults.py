@@ -211,7 +211,7 @@ def test_an_import_holds_the_lock_of_its_name(tmp_path):
         program = "import fcntl, sys; fcntl.flock(open(sys.argv[1]), fcntl.LOCK_EX | fcntl.LOCK_NB)"
         outcomes.append(subprocess.run([sys.executable, "-c", program, tmp_path / ".own.import.lock"]).returncode)
 
-    with mock.patch("lamtools.importers.dataset.content.check_shards", try_to_lock):
+    with mock.patch("lamtools.importers.content.check_shards", try_to_lock):
         run(tmp_path, "videos", write_videos(tmp_path / "in"))
     try_to_lock()
     assert outcomes == [1, 0]

@@ -14,8 +14,8 @@ from scipy import ndimage
 import make_masks
 from common.cli import UserError
 from common.data import Dataset
+from lamtools.importers.mask_import import import_masks
 from lamtools.importers.masks import open_masks
-from lamtools.importers.masks.mask_import import import_masks
 
 WHITE = MASKS * np.uint8(255)
 CUBE = np.zeros_like(MASKS)

@@ -11,7 +11,7 @@ from import_inputs import ACTIONS, ALL, FRAMES, MASKS, T, encoded, new, run, wri
 from PIL import Image
 
 from common.cli import UserError
-from lamtools.importers.files.folders import find_clips
+from lamtools.importers.folders import find_clips
 
 DEPTH = np.where(MASKS, 550, 750).astype(np.uint16)
 

@@ -14,7 +14,7 @@ from import_inputs import ACTIONS, ALL, T, assert_complete, encoded, frame, new,
 from PIL import Image
 
 from common.cli import UserError
-from lamtools.importers.dataset.episodes import frames_at_rate
+from lamtools.importers.episodes import frames_at_rate
 from lamtools.importers.recordings import Recording
 
 
@@ -175,7 +175,7 @@ def test_an_import_without_fingerprints_resumes(tmp_path, misread):
 
 def test_an_episode_is_not_held_in_memory(tmp_path, monkeypatch):
     write_videos(tmp_path / "in", numbers=range(100))
-    monkeypatch.setattr("lamtools.importers.dataset.shards.BUFFER_BYTES", 600_000)
+    monkeypatch.setattr("lamtools.importers.dataset.BUFFER_BYTES", 600_000)
     with monkeypatch.context() as patch:
         patch.setattr("import_inputs.stored", lambda folder: [])
         tracemalloc.start()

@@ -21,7 +21,7 @@ from common import evaluation, pictures
 from common.action_columns import decode, from_meta
 from common.cli import UserError
 from common.data import Dataset, shuffled
-from lamtools.importers.dataset.sources import frame_sources
+from lamtools.importers.sources import frame_sources
 
 CPU = torch.device("cpu")
 

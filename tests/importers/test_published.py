@@ -16,7 +16,7 @@ from common.data import Dataset, open_arrays, ordered
 from common.masks import iou
 from common.run import read_checkpoint
 from lamtools.experiments.model_figures import eigen_cam
-from lamtools.importers.actions.tables import read_text
+from lamtools.importers.tables import read_text
 from lamtools.segmentation.quality import stored_masks
 from lamtools.segmentation.student import load_student
 from trained.loading import load_run

@@ -7,7 +7,7 @@ from import_inputs import ACTIONS, ALL, T
 
 from common.cli import UserError, read_json
 from common.data import Dataset
-from lamtools.importers.masks.mask_import import fitted
+from lamtools.importers.mask_import import fitted
 from lamtools.robot.borrowed import require_compatible
 from lamtools.robot.sources import dataset_frame
 

@@ -8,7 +8,7 @@ import pytest
 from import_inputs import ACTIONS, FRAMES, run, write_demos, write_lerobot, write_videos
 
 from common.cli import UserError
-from lamtools.importers.dataset.sources import frame_sources
+from lamtools.importers.sources import frame_sources
 from lamtools.robot.sources import dataset_frame
 
 

@@ -22,7 +22,7 @@ from stored_formats import unpack
 
 from common.cli import UserError, read_json
 from common.data import Dataset
-from lamtools.importers.dataset.sources import frame_sources
+from lamtools.importers.sources import frame_sources
 
 DATA = Path("data")
 IMPORTS = read_json(Path(__file__).with_name("imports.json"))

@@ -17,8 +17,8 @@ import numpy as np
 from common import media
 from common.cli import UserError
 from common.installation import python_command
-from lamtools.importers.files.left_out import some_of
-from lamtools.importers.files.stores import find_stores, is_dataset, refuse_unsupported, store_format, walk
+from lamtools.importers.left_out import some_of
+from lamtools.importers.stores import find_stores, is_dataset, refuse_unsupported, store_format, walk
 
 MAX_CAMERAS = 8
 MEASURED = 8  # recordings whose lengths are compared

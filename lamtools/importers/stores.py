@@ -20,8 +20,7 @@ from tqdm import tqdm
 
 from common import media
 from common.cli import UserError, open_hdf5
-from lamtools.importers.actions.choice import ChoiceError
-from lamtools.importers.files.left_out import skipping
+from lamtools.importers.left_out import ChoiceError, skipping
 
 SUFFIXES = (".hdf5", ".h5", ".hdf")
 FORMATS = ("HDF5", "zarr", "npz")  # of a folder that has several, the first is imported

@@ -10,7 +10,7 @@ import numpy as np
 import pandas as pd
 
 from common.cli import UserError
-from lamtools.importers.actions.tables import NUMBER, Table, column_name
+from lamtools.importers.tables import NUMBER, Table, column_name
 
 UNITS = {"s": 1.0, "ms": 1e-3, "us": 1e-6, "ns": 1e-9}
 UNIT_WORDS = {

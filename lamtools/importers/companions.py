@@ -10,12 +10,12 @@ from pathlib import Path
 from common import media
 from common.cli import UserError
 from lamtools.importers import actions
-from lamtools.importers.actions.choice import CHOOSE
-from lamtools.importers.actions.clock import Timing
-from lamtools.importers.actions.exports import INDEX, Exported, read_index, table_stem
-from lamtools.importers.files.left_out import some_of
-from lamtools.importers.files.stores import is_dataset
+from lamtools.importers.actions import CHOOSE
+from lamtools.importers.clock import Timing
+from lamtools.importers.left_out import some_of
 from lamtools.importers.recordings import SPLITS, Recording, Settings
+from lamtools.importers.sources import INDEX, Exported, read_index, table_stem
+from lamtools.importers.stores import is_dataset
 from lamtools.robot.sources import file_stem
 
 

@@ -11,8 +11,8 @@ from typing import Any
 import numpy as np
 
 from common.cli import parse_json
-from lamtools.importers.actions.choice import END_FLAG, EPISODE, NOT_ACTIONS, OBSERVATION
-from lamtools.importers.files.stores import Entry
+from lamtools.importers.actions import END_FLAG, EPISODE, NOT_ACTIONS, OBSERVATION
+from lamtools.importers.stores import Entry
 
 ALOHA_FPS = 50  # a constant of its recorder, which the files do not store
 ACTION_KEY = re.compile(r"(.*[/_.])?(act|action|control|ctrl|command|cmd)s?([/_.].*)?", re.IGNORECASE)

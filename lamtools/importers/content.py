@@ -13,8 +13,8 @@ from PIL import Image
 
 from common import media
 from common.cli import UserError, open_hdf5
-from lamtools.importers.files.stores import is_frame_stack
 from lamtools.importers.recordings import Recording, Settings, decoded, frames_of
+from lamtools.importers.stores import is_frame_stack
 
 FITS = {"crop": "center crop", "pad": "letterbox", "squash": "stretch"}
 SAMPLES = 8  # recordings or shards that are checked

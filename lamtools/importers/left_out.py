@@ -13,10 +13,13 @@ from tqdm import tqdm
 
 from common import media
 from common.cli import PointerError, UserError
-from lamtools.importers.actions.choice import ChoiceError
 
 MAX_LINES = 3  # for one reason
 COLLECTED: ContextVar[list[tuple[str, str]] | None] = ContextVar("left_out", default=None)
+
+
+class ChoiceError(UserError):
+    """A flag names what a file does not have. That ends an import, where a broken episode would be left out."""
 
 
 def some_of(items: Sequence[object], limit: int = 5) -> str:

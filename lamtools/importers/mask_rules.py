@@ -12,7 +12,6 @@ from PIL import ImageColor
 from scipy import ndimage
 
 from common.cli import UserError
-from lamtools.importers.masks.mask_files import Pixels
 
 Label = tuple[int, ...]  # one number, or red, green and blue
 NOISE = 12  # gray levels by which compression moves a flat area, at most
@@ -24,6 +23,21 @@ VIRIDIS_ZERO = (68, 1, 84)  # the background of a mask saved by matplotlib
 
 class AmbiguousError(Exception):
     """The masks do not tell what is agent and what is background."""
+
+
+@dataclass
+class Pixels:
+    """A mask as it is stored."""
+
+    values: np.ndarray  # (H, W, C): one number, a color, or a channel for each object
+    is_image: bool = False  # gray levels or colors, rather than plain numbers
+    is_lossy: bool = False
+    alpha: np.ndarray | None = None
+    indices: np.ndarray | None = None  # into a palette
+
+    def is_blank(self) -> bool:
+        layers = [layer for layer in (self.values, self.alpha) if layer is not None]
+        return all((layer == layer[0, 0]).all() for layer in layers)
 
 
 @dataclass

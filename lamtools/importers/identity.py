@@ -14,9 +14,9 @@ from PIL import Image
 from common import media
 from common.cli import UserError, open_hdf5
 from lamtools.importers.actions import is_finite
-from lamtools.importers.dataset.sources import fingerprints, frame_sources, shard_paths
-from lamtools.importers.files.left_out import some_of
+from lamtools.importers.left_out import some_of
 from lamtools.importers.recordings import SPLITS, Recording, Settings, frames_of
+from lamtools.importers.sources import fingerprints, frame_sources, shard_paths
 from lamtools.robot.sources import UNKNOWN_FRAME, episode_lengths
 
 SAMPLES = 6

@@ -14,11 +14,10 @@ from tqdm import tqdm
 
 from common import media
 from common.cli import UserError
-from lamtools.importers import masks
-from lamtools.importers.dataset import resume
-from lamtools.importers.files.folders import Clip, find_clips, report_unused, search_clips
-from lamtools.importers.readers.companions import add_actions, check_distinct, companion
-from lamtools.importers.readers.pixels import as_upright_rgb, packet_fingerprint
+from lamtools.importers import masks, resume
+from lamtools.importers.companions import add_actions, check_distinct, companion
+from lamtools.importers.folders import Clip, find_clips, report_unused, search_clips
+from lamtools.importers.pixels import as_upright_rgb, packet_fingerprint
 from lamtools.importers.recordings import SPLITS, Recording, Settings
 
 

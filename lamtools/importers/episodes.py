@@ -11,11 +11,10 @@ import numpy as np
 from common import media
 from common.action_columns import Column
 from common.cli import UserError
-from lamtools.importers.actions.action_kinds import parse_overrides
-from lamtools.importers.actions.clock import RESTS, Log
-from lamtools.importers.dataset.columns import with_columns
-from lamtools.importers.files import left_out
-from lamtools.importers.files.left_out import some_of
+from lamtools.importers import left_out
+from lamtools.importers.clock import RESTS, Log
+from lamtools.importers.columns import parse_overrides, with_columns
+from lamtools.importers.left_out import some_of
 from lamtools.importers.recordings import SPLITS, Recording, Settings
 
 SAME_STEP = 0.1  # the share by which the time steps within a dataset may differ

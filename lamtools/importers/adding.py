@@ -18,10 +18,10 @@ import numpy as np
 
 from common.action_columns import Column, from_meta
 from common.cli import UserError, write_json
-from lamtools.importers.dataset import resume
-from lamtools.importers.dataset.identity import Held, NothingNewError
-from lamtools.importers.dataset.sources import frame_sources, shard_paths, write_listing
+from lamtools.importers import resume
+from lamtools.importers.identity import Held, NothingNewError
 from lamtools.importers.recordings import SPLITS, Settings
+from lamtools.importers.sources import frame_sources, shard_paths, write_listing
 from lamtools.robot.sources import episode_lengths, file_stem, read_listing, source_file
 
 Source = TypeVar("Source", bound=Settings)

@@ -22,12 +22,11 @@ from tqdm import tqdm
 from common import media
 from common.cli import UserError, parse_json, read_json, refuse_pointer
 from lamtools.importers.actions import Actions, by_position, join_arrays
-from lamtools.importers.actions.choice import ChoiceError
-from lamtools.importers.files.left_out import skipping, some_of
-from lamtools.importers.files.stores import choose_actions, choose_camera, decode_image, refuse_unsupported
-from lamtools.importers.readers.companions import add_actions
-from lamtools.importers.readers.pixels import as_upright_rgb, packet_fingerprint
+from lamtools.importers.companions import add_actions
+from lamtools.importers.left_out import ChoiceError, skipping, some_of
+from lamtools.importers.pixels import as_upright_rgb, packet_fingerprint
 from lamtools.importers.recordings import UNLISTED, Recording, Settings, with_stated_splits
+from lamtools.importers.stores import choose_actions, choose_camera, decode_image, refuse_unsupported
 
 MAX_TASKS = 10  # that are listed
 HELD_OUT = re.compile(r"(val|test|eval|dev).*", re.IGNORECASE)  # names of splits

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from common.cli import UserError, read_json
-from lamtools.importers.files.stores import is_dataset, walk
+from lamtools.importers.stores import is_dataset, walk
 
 SOURCES = ("folder", "masks", "actions")
 SUMMARY = ("files", "newest")  # of all sources together; datasets without fingerprints have only these

@@ -20,17 +20,15 @@ from tqdm import tqdm
 from common import media
 from common.cli import UserError
 from common.installation import python_command, require_extra
+from lamtools.importers import layouts, left_out, stores
 from lamtools.importers.actions import Actions, by_position, join_arrays
-from lamtools.importers.actions.choice import ChoiceError
-from lamtools.importers.files import left_out, stores
-from lamtools.importers.files.folders import MAX_CAMERAS, report_unused
-from lamtools.importers.files.left_out import skipping, some_of
-from lamtools.importers.files.stores import Entry, choose_actions, choose_camera
-from lamtools.importers.readers import layouts
-from lamtools.importers.readers.companions import add_actions
-from lamtools.importers.readers.layouts import Layout
-from lamtools.importers.readers.pixels import Convention, as_upright_rgb, frame_fingerprint
+from lamtools.importers.companions import add_actions
+from lamtools.importers.folders import MAX_CAMERAS, report_unused
+from lamtools.importers.layouts import Layout
+from lamtools.importers.left_out import ChoiceError, skipping, some_of
+from lamtools.importers.pixels import Convention, as_upright_rgb, frame_fingerprint
 from lamtools.importers.recordings import SPLITS, UNLISTED, Recording, Settings, with_stated_splits
+from lamtools.importers.stores import Entry, choose_actions, choose_camera
 
 MAX_LISTED = 12
 MAX_STACK = 32  # frames

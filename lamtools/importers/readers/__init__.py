@@ -1,1 +1,0 @@
-"""One reader for each source: from its files to recordings."""
