@@ -28,7 +28,7 @@ def predictor():
     except UserError as error:
         pytest.skip(str(error))
     with fake_gpu.cards(24):  # which --device cpu must leave alone: any kernel on it would fail
-        return sam.load_predictor(None, 512, CPU)
+        return weights.load_predictor(None, 512, CPU)
 
 
 @pytest.mark.slow
@@ -81,7 +81,7 @@ def test_the_default_prompt_catches_the_fingers(predictor, tmp_path):
 def test_meta_world_masks_begun_with_one_box_keep_it(tmp_path):
     dataset, _ = simulate(tmp_path, "push", "scripted", steps=1)
     box = prompts.usual_box(dataset, ["distractor"]).tolist()
-    settings = {"model": sam.MODEL, "checkpoint": None, "resolution": 1024, "box": box}
+    settings = {"model": weights.MODEL, "checkpoint": None, "resolution": 1024, "box": box}
     write_json(tmp_path / "push/sam.json", settings)
     for split in ("train", "test"):
         write_arrays(tmp_path / "push" / split / "00000.sam.h5", {"distractor/mask": dataset.load("distractor/mask")})
@@ -98,4 +98,4 @@ def test_checkpoint_takes_either_format_and_is_strict(predictor, tmp_path):
     state.popitem()
     torch.save({"model": state}, tmp_path / "meta.pt")
     with pytest.raises(UserError, match=r"meta.pt does not hold the weights"):
-        sam.load_predictor(tmp_path / "meta.pt", 512, CPU)
+        weights.load_predictor(tmp_path / "meta.pt", 512, CPU)
