@@ -29,6 +29,7 @@ import tyro
 from tqdm import tqdm
 
 from common.cli import UserError, atomic_path, read_json, write_arrays, write_json
+from common.limits import check_name
 
 SPLITS = ("train", "test")
 COMMITS = {1: "89433e0", 2: "9e298c7"}  # by the format version of their shards
@@ -241,6 +242,7 @@ def convert_dataset(source: Path, data_dir: Path, failures: list[str]) -> None:
     meta = dataset_meta(plans, hashes, shards[0].commit)
     meta["shards"] = {split: len(splits[split]) for split in SPLITS}
 
+    check_name(f"{source}: env", meta["env"])
     target = data_dir / meta["env"]
     if not (target / "meta.json").exists() and any(target.glob("*/*.h5")):
         raise UserError(f"{target}: holds an old dataset, which is never overwritten; choose another --data-dir")
@@ -464,6 +466,8 @@ def convert_run(source: Path, args: Legacy) -> None:
         }
         # With the commit in its name, the folder is neither the source nor that of a new run.
         target = args.runs_dir / old["script"] / old["env"] / f"{old['variant']}_{commit}" / f"seed{old['seed']}"
+    if ".." in target.parts[len(args.runs_dir.parts) :] or not target.is_relative_to(args.runs_dir):
+        raise UserError(f"{source}: its script, env or variant names a folder outside --runs-dir")
     metrics = translate_metrics(source, old)
 
     original = target / "original_result.json"

@@ -202,3 +202,13 @@ def test_nothing_is_overwritten(old, new):
     with pytest.raises(UserError, match="holds no dataset or run"):
         convert(replace(args, folder=new))
     assert modified(old) | modified(new) == before
+
+
+@pytest.mark.parametrize("variant", ["../../../outside", "ABSOLUTE"])
+def test_a_stored_name_does_not_lead_out_of_the_target(old, tmp_path, variant):
+    run = shutil.copytree(find_run(old / "9e298c7", "masklam"), tmp_path / "old")
+    variant = variant.replace("ABSOLUTE", str(tmp_path / "outside"))
+    write_json(run / "result.json", result_of(run) | {"variant": variant})
+    with pytest.raises(UserError, match="outside --runs-dir"):
+        convert(into(tmp_path, run))
+    assert [*tmp_path.iterdir()] == [run]
