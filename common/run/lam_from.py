@@ -9,12 +9,13 @@ from typing import Any
 
 from common.cli import UserError, atomic_path, describe_changes, read_json, write_json
 from common.run import outputs
-from common.run.code import changed_files, is_update
+from common.run.code import changed_files
 from common.run.metrics import append_line, read_metrics
 from common.run.settings import FREE, stored_values
 
-# The names of the flags, stages and results that come after stage 1 begin with one of these words.
-LATER = ("policy", "decoder", "eval", "region", "relabelled")
+# The names of the stages and results that come after stage 1 begin with one of these words.
+LATER = ("policy", "decoder", "region", "relabelled")
+LATER_FLAGS = ("decoder_updates", "decoder_lr", "decoder_clip", "eval_episodes", "eval_steps")  # and each policy_*
 LATER_CODE = ["ActionDecoder", "policy_and_decoder", "predict_latents", "policy_error", "policy_loss", "decoder_loss"]
 LATER_CODE += ["decode_policy", "HistoryPolicy", "DecodeFirst"]
 ABOUT_THE_RUN = ("script", "difference", "args", "version", "is_copy", "core_minutes", "wandb_id", "no_actions")
@@ -25,20 +26,20 @@ def of_stage_one(values: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in values.items() if not name.startswith(LATER)}
 
 
-def check_source(args: Any, script: Path, settings: dict[str, Any], result: dict[str, Any]) -> None:
-    """UserError if the source had other data, or other settings or code of stage 1."""
+def check_source(args: Any, script: Path, settings: dict[str, Any], result: dict[str, Any]) -> bool:
+    """UserError if the source had other data or settings of stage 1. Returns whether other code was accepted."""
     source, stored = args.lam_from, read_json(args.lam_from / "args.json")
-    ignored = {*FREE, *args.later_flags}
+    later = {*FREE, *LATER_FLAGS, *args.later_flags}
+    later |= {name for name in (*settings, *stored) if name.startswith("policy_")}
     sides = json.loads(json.dumps([stored | stored_values(type(args), stored), settings], default=str))
-    theirs, ours = (of_stage_one({name: side[name] for name in side if name not in ignored}) for side in sides)
+    theirs, ours = ({name: side[name] for name in side if name not in later} for side in sides)
     if changes := describe_changes(theirs, ours):
         raise UserError(f"--lam-from {source} has other data or other settings of stage 1: {changes}")
-    later_flags = [name for name in vars(args) if name.startswith(LATER)]
-    changed = changed_files(script, source, result["script"], without=[*LATER_CODE, *later_flags])
-    is_updated = result["script"] == script.stem and is_update(script, changed, result.get("version"))
-    if changed and not (is_updated or args.accept_new_code):
+    changed = changed_files(script, source, result["script"], without=[*LATER_CODE, *later])
+    if changed and not args.accept_new_code:
         cause = f"{changed[0]} differs from its code in more than the policy and the decoder"
         raise UserError(f"--lam-from {source}: {cause}. If stage 1 is still the same, add --accept-new-code.")
+    return bool(changed)
 
 
 def take_stage_one(args: Any, script: Path, settings: dict[str, Any], folder: Path) -> dict[str, Any]:
@@ -47,7 +48,7 @@ def take_stage_one(args: Any, script: Path, settings: dict[str, Any], folder: Pa
     result = read_json(source / "result.json") if (source / "result.json").exists() else {}
     if "trained" not in result or not (source / "lam.pt").exists():
         raise UserError(f"--lam-from {source} is no run with a finished latent action model")
-    check_source(args, script, settings, result)
+    accepted = {"accepted_new_code": True} if check_source(args, script, settings, result) else {}
 
     for line in read_metrics(source):
         if not line["stage"].startswith(LATER):
@@ -61,4 +62,4 @@ def take_stage_one(args: Any, script: Path, settings: dict[str, Any], folder: Pa
     print(f"Stage 1 is that of {source}", flush=True)
     taken = of_stage_one({name: value for name, value in result.items() if name not in ABOUT_THE_RUN})
     by_stage = {name: of_stage_one(result[name]) for name in ("stages", "dead") if name in result}
-    return taken | by_stage | {"lam_from": str(source)}
+    return taken | by_stage | accepted | {"lam_from": str(source)}

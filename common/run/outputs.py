@@ -53,13 +53,20 @@ def of_lam(
 
 
 def of_policy(name: str, act: Callable[[Tensor], Tensor], history: int, size: int, device: torch.device) -> Functions:
-    return {f"actions of {name}": lambda: act(fixed_frames(history, size, device)).clamp(-1, 1)}
+    """A policy's actions. Its segmenter would find no agent in these frames, so one that has any also gets masks."""
+    frames = fixed_frames(history, size, device)
+    functions: Functions = {f"actions of {name}": lambda: act(frames).clamp(-1, 1)}
+    if getattr(getattr(act, "__self__", None), "foreground", None):
+        with_masks = torch.cat([frames, (frames[..., :1] > 200).byte()], dim=-1)
+        functions[f"actions of {name} on masked frames"] = lambda: act(with_masks).clamp(-1, 1)
+    return functions
 
 
 @torch.no_grad()
 def some_values(function: Callable[[], Tensor], seed: int) -> Tensor:
     """Evenly spaced values of each sample's output, (SAMPLES, at most VALUES)."""
-    with torch.random.fork_rng(devices=[]):
+    kind = "cuda" if torch.is_autocast_enabled("cuda") else "cpu"  # the program that loads a run may be within one
+    with torch.random.fork_rng(devices=[]), torch.autocast(kind, enabled=False):
         torch.default_generator.manual_seed(seed)  # a GPU's generator belongs to the program that loads the run
         values = function().flatten(1).double().cpu()
     return values[:, torch.linspace(0, values.shape[1] - 1, min(VALUES, values.shape[1])).long()]
@@ -86,13 +93,12 @@ def store(folder: Path, functions: Functions) -> None:
     write_json(folder / FILE, stored)
 
 
-def check(folder: Path, functions: Functions, script: str | Path) -> None:
+def check(folder: Path, functions: Functions, script: str | Path, advice: str) -> None:
     """UserError if one of the functions gives other outputs than the run has stored."""
     stored = read_json(folder / FILE) if (folder / FILE).exists() else {}
     for name in (name for name in functions if name in stored):
         error = distance(some_values(functions[name], seed=0), torch.tensor(stored[name]["values"]))
         if not error <= stored[name]["tolerance"]:
             raise UserError(
-                f"{folder}: with {script}, its {name} differ by {error:.0%} from those that it stored; "
-                "name the code that trained it with script=FILE or --script FILE"
+                f"{folder}: with {script}, its {name} differ by {error:.0%} from those that it stored; {advice}"
             )

@@ -5,12 +5,14 @@ import shutil
 
 import numpy as np
 import pytest
+import torch
 
 from benchmarks import animation
 from common import installation
 from common.cli import UserError, read_json
 from common.sim.envs import make_test_env
 from lamtools.experiments.records import describe
+from laptop_recipe.foreground import Foreground
 from trained.control import Controller
 from trained.inference import TrainedRun
 from trained.loading import SHIPPED, find_run
@@ -89,3 +91,13 @@ def test_the_quick_starts_record_has_the_shipped_run(method):
 def test_a_runs_folder_may_begin_with_a_tilde(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
     assert find_run("~/runs/mine") == tmp_path / "runs/mine"
+
+
+def test_a_change_of_what_the_policy_sees_of_the_agent_is_noticed(monkeypatch):
+    with torch.autocast("cpu", torch.bfloat16):  # which is no change
+        Controller("masklam-cheetah", "cpu")
+    forward = Foreground.forward
+    gains = torch.tensor([-1, -1, -1, 1])[:, None, None]
+    monkeypatch.setattr(Foreground, "forward", lambda *args: gains * forward(*args))
+    with pytest.raises(UserError, match="on masked frames differ"):
+        Controller("masklam-cheetah", "cpu")

@@ -142,6 +142,9 @@ def test_a_run_without_outputs_does_not_load_with_an_edited_script_of_ours(monke
     (LAPO / "outputs.json").unlink()
     with pytest.raises(UserError, match="the project has uncommitted changes; name the file"):
         TrainedRun(LAPO, "cpu")
+    change_result(LAPO, stages={"lam": {"commit": ""}})  # as for a copy in another folder that has kept its name
+    with pytest.raises(UserError, match="outside a checkout; name the file"):
+        TrainedRun(LAPO, "cpu")
 
 
 def test_a_model_that_draws_random_numbers_still_loads():
@@ -206,3 +209,19 @@ def test_lam_from_refuses_other_data_settings_and_code_of_stage_1(data_dir):
     edit("mine.py", *LOSS)
     with pytest.raises(UserError, match="differs from its code in more than the policy"):
         python(f"{take} --variant y")
+    python(f"{take} --variant y --accept-new-code --stages lam")
+    assert read_json(Path("runs/mine/planted/y/seed1/result.json"))["accepted_new_code"]
+    with pytest.raises(UserError, match="has another stage 1 than runs;"):
+        python(f"{take} --variant y --lam-from runs")
+    edit("mine.py", "return self.idm(window)", "return -self.idm(window)")
+    with pytest.raises(UserError, match=r"its latent actions differ .* train stage 1 anew"):
+        python(f"{take} --variant z --accept-new-code")
+
+
+def test_lam_from_counts_a_copys_own_flags_for_stage_1_unless_they_are_the_policys():
+    edit("mine.py", "    seed:", "    region_weight: float = 1\n    policy_dropout: float = 0\n    seed:")
+    python(f"mine.py {TINY} --stages lam")
+    take = f"mine.py {TINY} --stages lam --variant y --lam-from {MINE}"
+    with pytest.raises(UserError, match="region_weight was"):
+        python(f"{take} --region-weight 0.5")
+    python(f"{take} --policy-dropout 0.5")
