@@ -314,7 +314,7 @@ def main(args: Args) -> None:
 
     # Stage 1. A linear probe measures how well z holds the true actions, before, during and after it.
     infer, rows = partial(encode, model, args=args), partial(world_model, model, args=args)
-    with Probes(run, model, infer, FIELDS, train_set, test_set, args.probe_size, rows) as probes:
+    with Probes(run, model, infer, partial(model_inputs, args=args), rows, FIELDS, train_set, test_set) as probes:
         train(run, args, "lam", model, partial(lam_loss, model, args=args), partial(batches, FIELDS), probes.interim)
 
     if args.stages == "all":
