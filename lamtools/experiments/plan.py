@@ -78,6 +78,8 @@ def runs_of(experiment: Experiment, envs: list[str], methods: list[str], seeds: 
             flags = by_field([*own, *words])
             if lacking := [flags[field][0] for field in flags if declared(script) and field not in declared(script)]:
                 raise UserError(f"--methods {method}: this experiment needs {lacking[0]}, which {script} does not have")
+            if masks == "GT" and script not in SCRIPTS.values():
+                masks = "gt"  # which the command then names, since the user's script may have another default
             masks = masks or source or experiment.setup.masks
             runs += [Run(script, env, 1 + seed, masks, flags) for seed in range(seeds or experiment.seeds(env))]
     return runs
@@ -212,8 +214,7 @@ class Plan:
 
     def run_command(self, run: Run, folder: Path, source: str) -> str:
         """A run's command, which is followed by that of its probes if the setup has them and they are missing."""
-        is_given = source != "gt" or (run.script not in SCRIPTS.values() and "mask_source" in declared(run.script))
-        masks = ["--mask-source", source] if is_given else []
+        masks = [] if run.masks == "GT" else ["--mask-source", source]
         command = self.command(run.script, folder, "--seed", str(run.seed), *masks, *words_of(run.flags))
         if not self.setup.has_probes or run.script == CONTROLS:
             return command

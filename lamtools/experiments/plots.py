@@ -68,6 +68,8 @@ def lines(values: pd.DataFrame, varied: str, title: str, levels: pd.DataFrame) -
             axis.minorticks_off()
         axis.set_title(task, fontsize=10)
         axis.set(xlabel=varied, ylabel=METRICS[stats.metric.iloc[0]][0])
+        largest = max([*part["mean"], *levels["mean"][levels.task == task]])
+        axis.set_ylim(0, 1.25 * largest if largest > 0 else 1)  # the interval of two seeds would dwarf the lines
         axis.grid(alpha=0.3)
     names = [textwrap.fill(label, 40) for label in handles]
     columns = min(tasks.ngroups, 4) + all(len(name) < 25 for name in names)

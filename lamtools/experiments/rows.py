@@ -190,7 +190,8 @@ def name_rows(lines: Sequence[Line], recorded: Sequence[Line] = ()) -> tuple[pd.
                 run[f"paper_{metric}"] = paper_value(metric, run["method"], run["masks"], run["env"], run["render"])
     methods = [*SCRIPTS]
     runs.sort(key=lambda run: ([*methods, run["method"]].index(run["method"]), run["label"]))
-    caption = [*shared, *(f"{kind} masks" for kind in kinds if len(kinds) == 1)]
+    users = " in this project's scripts" if any(run["line"].get("external") for run in runs) else ""
+    caption = [*shared, *(f"{kind} masks{users}" for kind in kinds if len(kinds) == 1)]
     return pd.DataFrame(runs), ", ".join(caption)
 
 

@@ -161,25 +161,30 @@ def markdown(table: pd.DataFrame) -> str:
 
 
 def latex(table: pd.DataFrame, caption: str) -> str:
-    """A table environment, which needs the booktabs package."""
-    layout = "l" + "c" * (len(table.columns) - 1)
-    text = escaped(table, escape_latex).to_latex(index=False, caption=escape_latex(caption), column_format=layout)
-    return text.replace("\\begin{table}\n", "\\begin{table}\n\\centering\n", 1)
+    """A table environment, which needs the packages booktabs and graphicx. A wide table shrinks to the line."""
+    cells = escaped(table, escape_latex)
+    if any(": " in title for title in cells.columns):  # the task stands above its metrics
+        cells.columns = pd.MultiIndex.from_tuples([title.rpartition(": ")[::2] for title in cells.columns])
+    layout = "l" + "c" * (len(cells.columns) - 1)
+    tabular = cells.to_latex(index=False, column_format=layout, multicolumn_format="c").strip()
+    fitted = f"\\resizebox{{\\ifdim\\width>\\linewidth\\linewidth\\else\\width\\fi}}{{!}}{{%\n{tabular}}}"
+    return f"\\begin{{table}}\n\\centering\n\\caption{{{escape_latex(caption)}}}\n{fitted}\n\\end{{table}}\n"
 
 
 def footnotes(runs: pd.DataFrame) -> list[str]:
-    """Markdown on each run whose training or probe is in doubt, on metrics that say nothing, and on numbered notes."""
+    """Markdown on the rows whose training or probe is in doubt, on metrics that say nothing, and on numbered notes."""
     lines = []
     for run in runs.to_dict("records"):
+        reasons = {name.removesuffix("_reason"): run[name] for name in run if name.endswith("_reason")}
+        remarks = [run.get("warning"), *run["line"].get("dead", {}).values()]
+        remarks += [f"{name} was not measured: {why}" for name, why in reasons.items() if isinstance(why, str)]
         if folder := run["line"].get("folder"):
-            warnings = [run.get("warning"), *run["line"].get("dead", {}).values()]
-            reasons = {name.removesuffix("_reason"): run[name] for name in run if name.endswith("_reason")}
-            warnings += [f"{name} was not measured: {why}" for name, why in reasons.items() if isinstance(why, str)]
-            warnings += [f"it has {note}" for note in run["notes"] if re.fullmatch(r"(code|dataset|masks) \d+", note)]
-            lines += [f"{folder}: {warning}" for warning in warnings if isinstance(warning, str)]
+            versions = [note for note in run["notes"] if re.fullmatch(r"(code|dataset|masks) \d+", note)]
+            remarks += [f"{note} is that of {folder}" for note in versions]
         if run["masks"] == "GT" and (run["method"] == "LinearLAM" or "--input-mask" in run["flags"]):
-            lines.append(f"{run['label']} sees no background, so its background share is 0 by construction")
-    return [escape_markdown(line) for line in dict.fromkeys(lines)]
+            remarks.append("it sees no background, so its background share is 0 by construction")
+        lines += [f"{run['label']} on {run['env']}: {remark}" for remark in remarks if isinstance(remark, str)]
+    return ["\n".join(f"- {escape_markdown(line)}" for line in dict.fromkeys(lines))] if lines else []
 
 
 def summary(runs: pd.DataFrame, caption: str) -> str:

@@ -106,7 +106,6 @@ def test_a_users_script_gets_the_masks_of_the_rows_beside_it():
 
     assert sources("mine MaskLAM@SAM") == sources("mine@SAM MaskLAM@GT") == sources("mine --mask-source sam") == ["sam"]
     assert sources("mine MaskLAM@GT MaskLAM@SAM") == ["gt", "sam"]
-    assert sources("mine LAPO") == ["gt"]
 
 
 @pytest.mark.parametrize(
