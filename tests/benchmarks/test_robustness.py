@@ -1,6 +1,7 @@
 """The benchmarks of alignment run from rendering to their records."""
 
 import pytest
+from pose_code import pose_code_only
 
 from benchmarks import latency, robustness
 from common.cli import read_json
@@ -13,7 +14,8 @@ def test_recordings_with_pauses_reach_the_record(tmp_path):
     args = robustness.Args("pauses", ("none", "all"), episodes=1, steps=3, folder=tmp_path, data_flags=sizes)
     args.policy_flags = "--keypoints-updates 2 --policy-updates 2"
     args.record = tmp_path / "record.json"
-    robustness.main(args)
+    with pose_code_only():
+        robustness.main(args)
     assert read_json(args.record).keys() == {"pauses, none", "pauses, all"}
     assert len(Dataset(tmp_path / "data", "pauses", "train").transitions) > 36
 

@@ -14,7 +14,7 @@ import reproduce
 from common.cli import UserError, write_json
 from lamtools.experiments.model_figures import eigen_cam
 from lamtools.experiments.paper import DCS
-from lamtools.experiments.records import add_to_record, describe, read_record
+from lamtools.experiments.records import ORIGIN, add_to_record, describe, read_record
 
 RUNS = Path("runs")
 PRESET = "laptop_mask-source=sam"
@@ -153,9 +153,13 @@ def test_a_benchmark_row_names_only_the_flags_that_the_plan_did_not_give(capsys)
     run = write_run("runs/benchmark", "masklam", "door-open", name, 1, 0.2, args={"variant": "benchmark-MaskLAM"})
     probes = {"command": "python evaluate.py", "branches": 2000, "counterfactual_k4": 0.77}
     write_json(run / "evaluations/probes_branches=2000_x.json", probes)
+    command = "python -m trained.controls --mask-source sam-distilled --features DINOv2 --probe-size 300 --laptop"
+    control = {"row": "DINOv2", "env": "door-open", "seed": 1, "command": command, "nmse": 0.4}
+    write_json(Path("runs/benchmark/controls/door-open/x.json"), dict.fromkeys(ORIGIN, "") | control)
     reproduce.main(*reproduce.parse("benchmark --laptop --table".split()))
     out = squeezed(capsys.readouterr().out)
     assert re.search(r"\| MaskLAM --lam-updates 5 \| 1 \| 0.200.* 0.77 ", out)
+    assert "| DINOv2 | 1 | 0.400" in out
     assert "| silhouettes (recorded) | 3 | 0.082" in out and "the simulator's pose" in out
 
 
