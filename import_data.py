@@ -16,13 +16,11 @@ it; `legacy` converts datasets and runs of earlier versions. See docs/videos.md.
 from __future__ import annotations
 
 import sys
-from dataclasses import asdict, replace
-from functools import partial
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, BinaryIO
 
 from common import locks
-from common.action_columns import Column
 from common.arguments import parse_flags, validate_args
 from common.cli import UserError, keep_settings, refuse_pointer
 from common.tasks import TASKS
@@ -47,8 +45,6 @@ Source = Videos | Lerobot | Arrays | Authors | legacy.Legacy
 
 def read(args: Videos | Lerobot | Arrays, only_frames: bool = False) -> list[Recording]:
     """The recordings of a source, with the views of all chosen cameras."""
-    if args.second_camera:
-        pixels.check_flags(args)
     if isinstance(args, Videos):
         recordings = read_videos(args, only_frames)
     else:
@@ -63,18 +59,8 @@ def read(args: Videos | Lerobot | Arrays, only_frames: bool = False) -> list[Rec
     return pixels.with_second_camera(recordings, seconds, args)
 
 
-def make(
-    args: Videos | Lerobot | Arrays,
-    folder: Path,
-    settings: dict[str, Any],
-    fixed: list[Column] | None = None,
-    held: identity.Held | None = None,
-    time_step: float | None = None,
-) -> None:
-    """Imports recordings: plans all shards, and writes those that are missing.
-
-    fixed, held, time_step: the action columns, recordings and time step of the dataset that they will be added to.
-    """
+def make(args: Videos | Lerobot | Arrays, folder: Path, settings: dict[str, Any]) -> None:
+    """Imports recordings: plans all shards, and writes those that are missing."""
     with left_out.together():
         recordings = read(args)
         if not recordings:
@@ -82,12 +68,12 @@ def make(
                 refuse_pointer(path)
             chosen = f" in --episodes {args.episodes}" if args.episodes else ""
             raise UserError(f"{args.folder} has no readable episode{chosen}")
-    if held:
-        recordings = identity.without_held(recordings, held, args)
+    if args.add:
+        recordings = identity.without_held(recordings, args)
     if not recordings:
         raise identity.NothingNewError(f"{args.data_dir / args.name} already holds these recordings of {args.folder}")
     recordings = identity.without_copies(recordings, args)
-    write_dataset(recordings, args, folder, {"folder": args.folder} | settings, SHARD_BYTES, fixed, time_step)
+    write_dataset(recordings, args, folder, {"folder": args.folder} | settings, SHARD_BYTES)
 
 
 def summarise(args: Settings | Authors, folder: Path) -> None:
@@ -109,7 +95,7 @@ def write(args: Videos | Lerobot | Arrays | Authors, folder: Path) -> None:
     meta = resume.read_meta(folder)
     if isinstance(args, Settings) and args.add:
         args = adding.with_settings_of(folder, meta, args)
-    settings = {name: value for name, value in asdict(args).items() if name not in NOT_KEPT}
+    settings = {name: value for name, value in vars(args).items() if name not in NOT_KEPT}
     if isinstance(args, Authors):
         settings = meta | settings | {"renders": [*published_columns(args)]}
         if meta:
@@ -124,11 +110,14 @@ def write(args: Videos | Lerobot | Arrays | Authors, folder: Path) -> None:
         resume.remove_partial_files(folder)
         settings["reduce"] = args.reduce or "last"
         settings |= resume.describe_sources(settings, args.data_dir)
+        unlinked = resume.without_links(meta, settings, args.data_dir)  # if any, only reading the source shows a change
+        settings |= unlinked
         if args.add:
-            adding.add(folder, settings, partial(make, args), args.inherited)
+            is_on_hub = not settings["files"]
+            adding.add(args, folder, settings, make, is_unsure=is_on_hub or bool(unlinked))
         elif resume.must_restart(folder, meta, settings):
             make(args, folder, settings)
-        elif not resume.is_complete(folder, meta):
+        elif unlinked or not resume.is_complete(folder, meta):
             make(replace(args, **resume.former_settings(folder, meta)), folder, settings)
 
 

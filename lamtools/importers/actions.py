@@ -14,8 +14,9 @@ import pandas as pd
 
 from common.cli import UserError
 from common.media import naming
-from lamtools.importers.clock import BY_POSITION, TIME, Clock, Log, Timing, find_clock, place_rows
+from lamtools.importers.clock import BY_POSITION, TIME, Clock, find_clock, place_rows
 from lamtools.importers.left_out import ChoiceError
+from lamtools.importers.recordings import Log, Recording, Settings
 from lamtools.importers.sources import Exported
 from lamtools.importers.tables import MAX_COLUMNS, MISSING, NUMBER, Table, column_name, is_number, read_table
 from lamtools.robot.sources import unescaped
@@ -62,7 +63,7 @@ def select(path: Path, columns: Sequence[str], names: list[str] | None, width: i
 
 
 def action_columns(
-    table: Table, times: np.ndarray | None, notes: list[str], skips_frames: bool = False, clock: Clock | None = None
+    table: Table, times: np.ndarray | None, notes: list[str], skips_frames: bool, clock: Clock | None
 ) -> list[int]:
     """All columns but those that number, time or describe the rows."""
     chosen: list[int] = []
@@ -106,7 +107,7 @@ def check_order(table: Table, column: int, name: str) -> None:
     """Rows are matched to frames by position, so none may be missing or out of order."""
     steps = np.diff(table.numbers([column])[:, 0])
     wrong = steps < 0
-    if len(steps) and INDEX.fullmatch(name) and np.median(steps) == 1:
+    if len(steps) and np.median(steps) == 1:
         wrong = steps != 1
     if wrong.any():
         cause = f"by column {name or column}, a row is missing, repeated or out of order; if not, {CHOOSE}"
@@ -197,12 +198,6 @@ def is_finite(action: np.ndarray) -> np.ndarray:
     return (action == action) & (action != np.inf) & (action != -np.inf)
 
 
-def is_damaged(action: np.ndarray) -> np.ndarray:
-    """Which cells lack a value. Wholly empty columns beside others do not count: they may be unused everywhere."""
-    finite = is_finite(action)
-    return ~finite & (finite.any(axis=0) | ~finite.any())
-
-
 def check_width(path: Path, width: int) -> None:
     if width > MAX_COLUMNS:
         raise ChoiceError(f"{path} has {width:,} action columns, more than the limit of {MAX_COLUMNS:,}; {CHOOSE}")
@@ -224,58 +219,54 @@ def join_arrays(
         values = values[:, chosen]
         titles = [titles[column] for column in chosen]
     check_width(path, len(titles))
-    return Actions(values, [*map(column_name, titles)], titles=titles)
+    return Actions(values, titles=titles)
 
 
 def load_actions(
     path: Path,
-    frames: int,
-    times: np.ndarray | None = None,
-    columns: Sequence[str] = (),
-    header: bool | None = None,
+    recording: Recording,
+    args: Settings,
     headerless_siblings: bool = False,
-    timing: Timing | None = None,
     exported: Exported | None = None,
-    images: Sequence[str] = (),
 ) -> Actions:
-    """The actions of a recording, checked against its number of frames.
+    """The actions of a recording, matched to its frames by position, by time, or by the names of their images.
 
-    times: of the frames in seconds, if known; a table with a clock is compared with them, or matched to them.
-    columns: names or numbers of the action columns; by default all but index and time.
-    header: whether a first row of numbers is a header; by default inferred.
     headerless_siblings: whether other tables of the same import start with data.
     exported: the table's entry in the index of an export.
-    images: the file names of the frames, which the table's rows may refer to.
     """
-    timing = timing or Timing()
+    frames = len(recording.times)
+    times = recording.times if recording.has_clock else None
+    columns = args.action_columns or ()
+    shift = args.action_shift or 0
     if path.suffix.lower() == ".npy":
         actions = from_array(path, columns)
-        check_row_count(path, len(actions.values), frames, timing, "save them as a table with a column of times")
-        return by_position(path, actions, frames, timing.shift)
+        check_row_count(path, len(actions.values), frames, args, "save them as a table with a column of times")
+        return by_position(path, actions, frames, shift)
 
+    header = None if args.action_header is None else args.action_header == "yes"
     table = read_table(path, NOT_ACTIONS, words=True, header=header)
     notes: list[str] = []
     if header is None:
         header = has_numbered_header(table, frames, headerless_siblings, notes)
     if header and table.names is None and len(table) > 1:
         table = table[1:]
-    if images and timing.column != "none":
-        table = in_image_order(table, images, notes)
+    if recording.images and args.time_column != "none":
+        table = in_image_order(table, recording.images, notes)
     numbers = frames_of_rows(table, frames)
     if exported and (table.names or [])[:2] == ["frame", "time"]:
-        if timing != Timing():
+        if shift or args.time_column or args.log_start is not None or args.log_gaps == "rest":
             notes.append("exported rows belong to their frames already, and are not shifted or matched by time")
         chosen = select(path, columns, table.names, table.width) if columns else [*range(2, table.width)]
-        if numbers is None:
-            check_row_count(path, len(table), frames, Timing(), "export them again")
+        if numbers is None and len(table) > frames:
+            raise UserError(f"{path} has {len(table)} rows of actions for {frames} frames; export them again")
         actions = by_frame(path, from_table(table, chosen, notes), frames, numbers)
         return replace(actions, logged=exported.covers(frames))
 
-    clock = find_clock(table, timing.column, is_optional=bool(columns))
-    skips_frames = numbers is not None and (np.diff(numbers) > 1).any() and not timing.column
+    clock = find_clock(table, args.time_column, is_optional=bool(columns))
+    skips_frames = numbers is not None and (np.diff(numbers) > 1).any() and not args.time_column
     log = None
     if clock and times is not None and len(times) > 1 and not skips_frames:
-        log = place_rows(table, clock, times, timing, notes)
+        log = place_rows(table, clock, times, args, notes)
     if columns:
         chosen = select(path, columns, table.names, table.width)
     else:
@@ -283,16 +274,16 @@ def load_actions(
         if log:
             refuse_key_events(table, chosen)
     if log and times is not None:
-        return by_time(table, chosen, notes, log, times - times[0], timing.shift)
+        return by_time(table, chosen, notes, log, times - times[0], shift)
     if numbers is not None:
-        if timing.shift:
+        if shift:
             raise UserError(f"{path} names the frame of each row, so it takes no --action-shift")
         return by_frame(path, from_table(table, chosen, notes), frames, numbers)
     remedy = "--source-fps lets them be matched by time" if clock else "--time-column matches them by time"
-    check_row_count(path, len(table), frames, timing, remedy)
+    check_row_count(path, len(table), frames, args, remedy)
     if len(table.gaps) == 1 and len(table) + 1 == frames:
         raise UserError(f"{path}, line {table.gaps[0]}: this empty row may be a missing action; fill or delete it")
-    return by_position(path, from_table(table, chosen, notes), frames, timing.shift)
+    return by_position(path, from_table(table, chosen, notes), frames, shift)
 
 
 def in_image_order(table: Table, images: Sequence[str], notes: list[str]) -> Table:
@@ -313,41 +304,43 @@ def in_image_order(table: Table, images: Sequence[str], notes: list[str]) -> Tab
     return table[np.argsort(frames, kind="stable")]
 
 
-def check_complete(path: Path, actions: Actions, rows: slice) -> None:
-    """Refuses a missing value in the rows that are used. An array's wholly empty columns are left out later."""
-    values = actions.values[rows]
-    for row, column in np.argwhere(is_damaged(values) if actions.lines is None else ~is_finite(values))[:1]:
-        place = f"row {rows.start + row}" if actions.lines is None else f"line {actions.lines[rows.start + row]}"
-        name = actions.titles[column] if actions.titles else column
-        raise UserError(f"{path}, {place}: an action is missing or not finite, in column {name}; {CHOOSE}")
-
-
 def fits_frames(rows: int, frames: int, shift: int) -> bool:
     """Whether there is a row for each frame, or for all but the last; before the shift or after it."""
     return frames - rows in (0, 1) or frames - (rows - max(shift, 0)) in (0, 1)
 
 
-def check_row_count(path: Path, rows: int, frames: int, timing: Timing, remedy: str) -> None:
+def check_row_count(path: Path, rows: int, frames: int, args: Settings, remedy: str) -> None:
     """For rows that are matched to frames by position."""
-    if timing.start is not None or timing.column not in (None, "none"):
+    if args.log_start is not None or args.time_column not in (None, "none"):
         raise UserError(f"{path}: --log-start and --time-column need the times of its rows and of the frames; {remedy}")
-    if not fits_frames(rows, frames, timing.shift):
+    if not fits_frames(rows, frames, args.action_shift or 0):
         expected = f"expected {frames} or {frames - 1}"
         raise UserError(f"{path} has {rows} rows of actions for {frames} frames; {expected}, or else {remedy}")
 
 
 def from_table(table: Table, chosen: list[int], notes: list[str]) -> Actions:
+    """Its values are float64, or objects if some columns hold words. Among words, an empty cell is one too."""
+    words = np.array([table.holds_words(column) for column in chosen])
+    values = np.empty((len(table), len(chosen)), object if words.any() else np.float64)
+    values[:, ~words] = table.numbers(np.array(chosen)[~words].tolist())
+    for place in np.flatnonzero(words):
+        values[:, place] = [*map(unescaped, table.column(chosen[place]))]
     names = [table.names[column] for column in chosen] if table.names else None
     titles = [unescaped(table.titles[column]) for column in chosen] if table.titles else None
     left_out = {*(table.names or ())} - {*(names or ())}
-    is_whole = table.has_only_integers(chosen)
-    return Actions(table_values(table, chosen), names, notes, titles, left_out, table.lines, is_whole=is_whole)
+    return Actions(values, names, notes, titles, left_out, table.lines, is_whole=table.has_only_integers(chosen))
 
 
 def used_rows(path: Path, actions: Actions, first: int, count: int) -> np.ndarray:
     """`count` rows from `first` on, which must be complete, and the row after them if that is complete too."""
-    check_complete(path, actions, slice(first, first + count))
     values = actions.values[first : first + count + 1]
+    is_missing = ~is_finite(values[:count])
+    if actions.lines is None and not is_missing.all():  # an array's wholly empty columns are left out later
+        is_missing &= ~is_missing.all(axis=0)
+    for row, column in np.argwhere(is_missing)[:1]:
+        place = f"row {first + row}" if actions.lines is None else f"line {actions.lines[first + row]}"
+        name = actions.titles[column] if actions.titles else column
+        raise UserError(f"{path}, {place}: an action is missing or not finite, in column {name}; {CHOOSE}")
     if actions.lines is not None and not is_finite(values).all():
         values = values[:count]
     return values.astype(np.int64) if actions.is_whole and (abs(values) < 2**63).all() else values
@@ -400,24 +393,9 @@ def frames_of_rows(table: Table, frames: int) -> np.ndarray | None:
     return numbers.astype(np.int64)
 
 
-def table_values(table: Table, columns: list[int]) -> np.ndarray:
-    """float64 (rows, columns), or objects if some columns hold words. Among words, an empty cell is one too."""
-    words = np.array([table.holds_words(column) for column in columns])
-    if not words.any():
-        return table.numbers(columns)
-    values = np.empty((len(table), len(columns)), object)
-    values[:, ~words] = table.numbers(np.array(columns)[~words].tolist())
-    for place in np.flatnonzero(words):
-        values[:, place] = [*map(unescaped, table.column(columns[place]))]
-    return values
-
-
 def from_array(path: Path, columns: Sequence[str]) -> Actions:
     with naming(path):
         array = np.load(path)
-        if array.dtype.names:
-            fields = [name for name in array.dtype.names if columns or not NOT_ACTIONS.fullmatch(column_name(name))]
-            return join_arrays(path, {name: array[name] for name in fields}, columns)
         if array.ndim > 2 and len(array) == 1:  # a batch of one
             array = array[0]
         values = as_matrix(array)

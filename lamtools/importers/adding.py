@@ -16,20 +16,18 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from common.action_columns import Column, from_meta
+from common.action_columns import from_meta
 from common.cli import UserError, write_json
 from lamtools.importers import resume
-from lamtools.importers.identity import Held, NothingNewError
-from lamtools.importers.recordings import SPLITS, Settings
+from lamtools.importers.identity import NothingNewError
+from lamtools.importers.recordings import SPLITS, Inherited, Settings
 from lamtools.importers.sources import frame_sources, shard_paths, write_listing
 from lamtools.robot.sources import episode_lengths, file_stem, read_listing, source_file
 
 Source = TypeVar("Source", bound=Settings)
 Meta = dict[str, Any]
 Rows = list[dict[str, str]]  # of episodes.csv
-Make = Callable[[Path, Meta, list[Column], Held, float | None], None]  # import_data.make, with its flags
 MAPPING = ("action_dim", "action_low", "action_high", "action_mapping")
-START = dict.fromkeys(SPLITS, 0)
 
 
 def with_settings_of(folder: Path, meta: Meta, args: Source) -> Source:
@@ -60,22 +58,17 @@ def with_settings_of(folder: Path, meta: Meta, args: Source) -> Source:
     flags = {name: defaults[name] for name in unset if defaults[name] is not None} | {"size": meta["image_size"]}
     words = (f"--{name.replace('_', '-')} {' '.join(map(str, np.ravel(value)))}" for name, value in flags.items())
     print(f"as in {folder}:", *words)
-    return replace(args, **flags, inherited=flags | depth_range_of(meta))
+    ranges = (entry.get("depth_range") or entry.get("pixel_range") for entry in resume.imports_of(meta))
+    depths = next((tuple(limits) for limits in ranges if limits), None)
+    inherited = Inherited([*flags], depths, not depths and "depth_range" not in meta, from_meta(meta))
+    return replace(args, **flags, inherited=inherited)
 
 
 def has_image_folders(folder: Path, meta: Meta) -> bool:
     """Whether the first import, of a folder of recordings, had any that are no videos."""
     rows = read_listing(folder)
-    first = rows_between(rows, START, meta["added"][0]["first_episodes"]) if "added" in meta else rows
+    first = rows_before(rows, meta["added"][0]["first_episodes"]) if "added" in meta else rows
     return any(file_stem(row["recording"]) == row["recording"] for row in first)
-
-
-def depth_range_of(meta: Meta) -> Meta:
-    """The `depth_range` of the first import that had one, or else None. Nothing if the dataset did not record it."""
-    for entry in (meta, *meta.get("added", [])):
-        if limits := entry.get("depth_range") or entry.get("pixel_range"):
-            return {"depth_range": tuple(limits)}
-    return {"depth_range": None} if "depth_range" in meta else {}
 
 
 def places(folder: Path, entry: Meta) -> list[Path]:
@@ -84,13 +77,8 @@ def places(folder: Path, entry: Meta) -> list[Path]:
     return [path for split in SPLITS for path in shard_paths(folder, split, firsts[split], entry["shards"][split])]
 
 
-def count_episodes(folder: Path, meta: Meta) -> dict[str, int]:
-    paths = {split: shard_paths(folder, split, 0, meta["shards"][split]) for split in SPLITS}
-    return {split: sum(len(episode_lengths(path)) for path in paths[split]) for split in SPLITS}
-
-
-def rows_between(listing: Rows, first: dict[str, int], end: dict[str, int]) -> Rows:
-    return [row for row in listing if first[row["split"]] <= int(row["episode"]) < end[row["split"]]]
+def rows_before(listing: Rows, end: dict[str, int]) -> Rows:
+    return [row for row in listing if int(row["episode"]) < end[row["split"]]]
 
 
 def free_prefix(listing: Rows, new: Rows, source: str) -> str:
@@ -102,18 +90,12 @@ def free_prefix(listing: Rows, new: Rows, source: str) -> str:
     return prefix
 
 
-def renumbered(row: dict[str, str], entry: Meta) -> dict[str, str]:
-    """A row of an addition's episodes.csv as it stands in the dataset's."""
-    episode = entry["first_episodes"][row["split"]] + int(row["episode"])
-    return row | {"episode": str(episode), "recording": entry["prefix"] + row["recording"]}
-
-
 def time_step(folder: Path, meta: Meta, shard_count: int) -> float | None:
     """The usual seconds between two frames, if known. Sources without a clock count a second for each frame."""
     if meta.get("fps"):
         return 1 / meta["fps"]
     steps = np.diff(frame_sources(folder, "train", shard_count).time)
-    clockless = [entry.get("stride") or 1 for entry in (meta, *meta.get("added", []))]
+    clockless = [entry.get("stride") or 1 for entry in resume.imports_of(meta)]
     steps = steps[(steps > 0) & ~np.isin(steps, clockless)]
     return float(np.median(steps)) if len(steps) else None
 
@@ -138,36 +120,37 @@ def is_repeated(entry: Meta, settings: Meta, inherited: Collection[str]) -> bool
     return not any(resume.is_changed(entry, name, settings[name]) for name in compared)
 
 
-def add(folder: Path, settings: Meta, make: Make, inherited: Collection[str] = ()) -> None:
+def add(
+    args: Source, folder: Path, settings: Meta, make: Callable[[Source, Path, Meta], None], is_unsure: bool
+) -> None:
     """Adds the recordings that the dataset lacks. For a finished addition, it writes the shards that were deleted.
 
-    inherited: the settings that are the dataset's, rather than the command's.
+    is_unsure: whether the source may have grown, although the fingerprints in `settings` are the same.
     """
     settings = json.loads(json.dumps(settings, default=str))  # as they are read back
     part = folder / ".adding"
     meta = resume.read_meta(folder)
-    repeated = [entry for entry in meta.get("added", []) if is_repeated(entry, settings, inherited)]
+    repeated = [entry for entry in meta.get("added", []) if is_repeated(entry, settings, args.inherited.flags)]
     earlier = next((entry for entry in repeated if not all(path.exists() for path in places(folder, entry))), None)
-    may_have_grown = not settings["files"] and settings.get("copies") != "keep"  # a dataset on the hub
-    if repeated and not earlier and not may_have_grown:
+    if repeated and not earlier and (not is_unsure or args.copies == "keep"):
         print(f"{folder} already holds these recordings")
         return
     if not earlier and not resume.is_complete(folder, meta):
         raise UserError(f"--add: {folder} lacks shards; first repeat the commands that made it")
-    end = earlier["first_episodes"] if earlier else count_episodes(folder, meta)
-    listing = rows_between(read_listing(folder), START, end)  # a kill may have left more
+    shards = earlier["first_shards"] if earlier else meta["shards"]
+    paths = {split: shard_paths(folder, split, 0, shards[split]) for split in SPLITS}
+    end = {split: sum(len(episode_lengths(path)) for path in paths[split]) for split in SPLITS}
+    listing = rows_before(read_listing(folder), end)  # a kill may have left more
     if len(listing) != sum(end.values()):
         raise UserError(f"{folder / 'episodes.csv'} does not list all episodes; import them again to add more")
 
-    shards = earlier["first_shards"] if earlier else meta["shards"]
-    held = Held(folder, shards)
-    step = time_step(folder, meta, shards["train"])
+    inherited = replace(args.inherited, shards=shards, time_step=time_step(folder, meta, shards["train"]))
     try:
         resume.must_restart(part, resume.read_meta(part), settings)
     except UserError:  # it holds another addition, which was interrupted
         shutil.rmtree(part)
     try:
-        make(part, settings, from_meta(meta), held, step)
+        make(replace(args, inherited=inherited), part, settings)
     except NothingNewError as error:
         if earlier or not repeated:
             raise
@@ -184,6 +167,9 @@ def add(folder: Path, settings: Meta, make: Make, inherited: Collection[str] = (
         entry |= {"first_shards": meta["shards"], "first_episodes": end}
         entry["prefix"] = free_prefix(listing, new, settings["folder"])
         move_shards(part, part_meta, places(folder, entry))
-        write_listing(folder, [*listing, *(renumbered(row, entry) for row in new)])
+        for row in new:
+            row["episode"] = str(end[row["split"]] + int(row["episode"]))
+            row["recording"] = entry["prefix"] + row["recording"]
+        write_listing(folder, listing + new)
         write_json(folder / "meta.json", grown(meta, entry, part_meta))
     shutil.rmtree(part)

@@ -26,7 +26,7 @@ from lamtools.importers.companions import add_actions
 from lamtools.importers.folders import MAX_CAMERAS, report_unused
 from lamtools.importers.layouts import Layout
 from lamtools.importers.left_out import ChoiceError, skipping, some_of
-from lamtools.importers.pixels import Convention, as_upright_rgb, frame_fingerprint
+from lamtools.importers.pixels import as_upright_rgb, frame_fingerprint
 from lamtools.importers.recordings import SPLITS, UNLISTED, Recording, Settings, with_stated_splits
 from lamtools.importers.stores import Entry, choose_actions, choose_camera
 
@@ -370,9 +370,8 @@ def as_recording(demo: Demo, camera: str, features: list[str], args: Arrays) -> 
             if demo.rows and total - array.shape[0] not in (0, 1):
                 raise UserError(f"{demo.path} has {total} frames, but {array.shape[0]} rows of {name}")
             title = name.rpartition("/")[2].strip("*_") if len(features) == 1 else name
-            arrays["action" if title in ("", "actions") else title] = (
-                array[rows.start : rows.stop] if demo.rows else array[:]
-            )
+            title = "action" if title in ("", "actions") else title
+            arrays[title] = array[rows.start : rows.stop] if demo.rows else array[:]
     if arrays:
         actions = join_arrays(demo.path, arrays, args.action_columns or ())
         actions = by_position(demo.path, actions, len(rows), action_shift(demo.layout, args))
@@ -388,17 +387,13 @@ def as_recording(demo: Demo, camera: str, features: list[str], args: Arrays) -> 
         read_frames=read_frames,
         # Earlier imports lack that frame, and --add must know their recordings.
         fingerprint=frame_fingerprint(read_frames, len(rows) - 1) if demo.has_final_frame else "",
+        flip="vertical" if demo.layout.upside_down else "none",
+        channels="bgr" if demo.layout.swapped_jpeg and len(frame_shape) < 2 else "rgb",
         skip_if_broken=True,
         action_names=actions.titles,
         logged=actions.logged,
         has_clock=bool(args.source_fps or demo.layout.fps),
         ends=demo.layout.ends or "",
-    )
-
-
-def convention_of(layout: Layout, is_encoded: bool) -> Convention:
-    return Convention(
-        "vertical" if layout.upside_down else "none", "bgr" if layout.swapped_jpeg and is_encoded else "rgb"
     )
 
 
@@ -413,22 +408,18 @@ def read_arrays(args: Arrays) -> list[Recording]:
         fps = args.source_fps or layout.fps
         if not fps and (args.fps or args.clip_seconds):
             raise UserError(f"{path} does not store its frame rate; add --source-fps")
-        flags = (
-            f"--episode-ends {layout.ends or 'none'}, --source-fps {fps}, --action-shift {action_shift(layout, args)}"
-        )
+        flags = f"--episode-ends {layout.ends or 'none'}, --source-fps {fps}"
         axis = f", --episode-axis {demos[0].episode[0]}" if demos[0].episode else ""
-        print(f"{layout.name} layout: frames from {camera}, {flags}{axis}")
+        print(f"{layout.name} layout: frames from {camera}, {flags}, --action-shift {action_shift(layout, args)}{axis}")
     if any(demo.has(camera) and demo.entries[demo.key(camera)].is_gray_stack for demo in demos):
         print(f"{camera} is taken as stacks of four gray frames, of which the last is kept")
     if demos[0].group and demos[0].layout.episodes is None:
         print(f"groups such as {demos[0].group} are taken as episodes; --frames overrules this")
     recordings = []
-    assumed = {}
     for demo in demos:
         with skipping(demo.path, demo.name):
             recordings.append(as_recording(demo, camera, features, args))
-            assumed[demo.name] = convention_of(demo.layout, is_encoded=len(demo.entries[demo.key(camera)].shape) < 3)
-    recordings = as_upright_rgb(with_stated_splits(recordings, args), args, assumed)
+    recordings = as_upright_rgb(with_stated_splits(recordings, args), args)
     if args.actions and recordings:
         add_actions(recordings, args.actions, args)
     return recordings

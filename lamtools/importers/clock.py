@@ -10,6 +10,7 @@ import numpy as np
 import pandas as pd
 
 from common.cli import UserError
+from lamtools.importers.recordings import Log, Settings
 from lamtools.importers.tables import NUMBER, Table, column_name
 
 UNITS = {"s": 1.0, "ms": 1e-3, "us": 1e-6, "ns": 1e-9}
@@ -33,42 +34,11 @@ BY_POSITION = "--time-column none matches rows to frames by position"
 
 
 @dataclass(frozen=True)
-class Timing:
-    """What --time-column, --log-start, --action-shift and --log-gaps say."""
-
-    column: str | None = None
-    start: float | None = None
-    shift: int = 0
-    rests: bool = False
-
-
-@dataclass(frozen=True)
 class Clock:
     name: str
     columns: tuple[int, ...]
     values: np.ndarray  # float64 (rows,)
     unit: str | None  # None if neither its name nor its form tells
-
-
-@dataclass(frozen=True)
-class Log:
-    """The time in which each row of a table is in effect, in seconds since its recording's first frame."""
-
-    start: np.ndarray  # float64 (rows,), ascending
-    end: np.ndarray  # the next row's start, unless the logger stalled or stopped
-    step: float  # the usual time between two rows
-
-    def __getitem__(self, rows: slice) -> Log:
-        return Log(self.start[rows], self.end[rows], self.step)
-
-    def totals(self, amounts: np.ndarray, times: np.ndarray) -> np.ndarray:
-        """How much falls between each two `times`, if each row spreads its amount evenly over its time."""
-        after = np.cumsum(amounts, dtype=np.float64)
-        return np.diff(np.interp(times, np.c_[self.start, self.end].ravel(), np.c_[after - amounts, after].ravel()))
-
-    def covers(self, times: np.ndarray) -> np.ndarray:
-        """Between which two `times` it has rows."""
-        return self.totals(self.end - self.start, times) > np.diff(times) / 2 - 1e-9
 
 
 # --- reading the clock ---
@@ -133,12 +103,6 @@ def candidates(table: Table) -> Iterator[Clock]:
                 yield clock
 
 
-def first_fault(clock: Clock) -> int | None:
-    """The first row that has no time, or an earlier one than the row above."""
-    faults = np.flatnonzero(~(np.diff(clock.values, prepend=-np.inf) >= 0))
-    return int(faults[0]) if len(faults) else None
-
-
 def named_clock(table: Table, wanted: str) -> Clock:
     """The one that --time-column names, as in stamp, 0 or stamp:ms."""
     name, _, unit = wanted.rpartition(":") if wanted.rpartition(":")[2] in UNITS else (wanted, "", "")
@@ -160,11 +124,11 @@ def find_clock(table: Table, wanted: str | None, is_optional: bool = False) -> C
         return None
     faulty = None
     for clock in [named_clock(table, wanted)] if wanted else candidates(table):
-        if (row := first_fault(clock)) is None:
+        faults = np.flatnonzero(~(np.diff(clock.values, prepend=-np.inf) >= 0))
+        if not len(faults):
             return clock
-        faulty = faulty or table.error(
-            row, f"the time in column {clock.name} is missing or out of order; {BY_POSITION}"
-        )
+        cause = f"the time in column {clock.name} is missing or out of order; {BY_POSITION}"
+        faulty = faulty or table.error(faults[0], cause)
     if faulty and (wanted or not is_optional):
         raise faulty
     return None
@@ -199,7 +163,7 @@ def keeps_pace(log: Log, elapsed: np.ndarray) -> bool:
     return bool(abs(log.start - pace * frames).max() < 1.5 * period + rounding)
 
 
-def place_rows(table: Table, clock: Clock, times: np.ndarray, timing: Timing, notes: list[str]) -> Log | None:
+def place_rows(table: Table, clock: Clock, times: np.ndarray, args: Settings, notes: list[str]) -> Log | None:
     """Where the rows lie among frames at these `times`. None if there is a row for each frame, and the clock agrees."""
     elapsed = times - times[0]
     duration = elapsed[-1]
@@ -207,16 +171,16 @@ def place_rows(table: Table, clock: Clock, times: np.ndarray, timing: Timing, no
         raise UserError(f"{table.path}: the time in column {clock.name} stands still; {BY_POSITION}")
     unit = clock.unit or infer_unit(clock.values, duration)
     first = clock.values[0] * UNITS[unit]
-    if timing.start is not None:
-        origin = f"the first row is {timing.start:g} s after the first frame"
-        first = timing.start
+    if args.log_start is not None:
+        origin = f"the first row is {args.log_start:g} s after the first frame"
+        first = args.log_start
     elif abs(first) < duration / 2:
         origin = "its 0 is taken as the first frame (--log-start overrules this)"
     else:
         origin = "the first row is taken as simultaneous with the first frame (--log-start overrules this)"
         first = 0.0
     log = as_log(first + (clock.values - clock.values[0]) * UNITS[unit])
-    if timing.rests:
+    if args.log_gaps == "rest":
         log = Log(log.start, np.append(log.start[1:], max(log.end[-1], duration)), log.step)
 
     rows = len(log.start)
@@ -224,7 +188,7 @@ def place_rows(table: Table, clock: Clock, times: np.ndarray, timing: Timing, no
         f"by column {clock.name} in {unit}, its {rows} rows run from {log.start[0]:.2f} to {log.end[-1]:.2f} s, "
         f"and the {len(times)} frames from 0 to {duration:.2f} s"
     )
-    if len(times) - rows in (0, 1) and not timing.column and timing.start is None:
+    if len(times) - rows in (0, 1) and not args.time_column and args.log_start is None:
         if keeps_pace(log, elapsed):
             return None
         # Either clock may be the true one: a recorder that lags still writes its video at the nominal rate.
@@ -238,12 +202,12 @@ def place_rows(table: Table, clock: Clock, times: np.ndarray, timing: Timing, no
         )
     covered = log.covers(elapsed)
     is_unlike = covered.mean() < 0.5 or log.end[-1] - log.start[0] > 2 * duration + 1
-    if not covered.any() or (is_unlike and timing.start is None):
+    if not covered.any() or (is_unlike and args.log_start is None):
         raise UserError(
             f"{table.path} does not seem to belong to its recording: {spans}. If it does, --log-start gives the "
             f"first row's time in the recording, and --time-column '{clock.name}:ms' another unit. {RESTS}"
         )
     notes.append(f"rows are matched to frames by column {clock.name}, in {unit}; {origin}")
-    if timing.start is None and log.end[-1] > duration + 1:
+    if args.log_start is None and log.end[-1] > duration + 1:
         notes.append("warning: the log outlasts its recording by over a second; if it began earlier, add --log-start")
     return log

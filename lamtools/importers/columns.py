@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fnmatch
+import itertools
 import math
 import re
 import unicodedata
@@ -29,7 +30,7 @@ FEW_IDS = 32
 FORM = f"COLUMN=KIND ({', '.join(KINDS)}), COLUMN=MERGE ({', '.join(MERGES)}), COLUMN=LOW:HIGH, or several with commas"
 
 
-@dataclass(frozen=True)
+@dataclass
 class Override:
     """What --action-kinds says about a column."""
 
@@ -40,36 +41,36 @@ class Override:
 
 def parse_overrides(entries: Sequence[str], names: list[str]) -> list[Override]:
     """One for each column, from entries such as gripper=switch or 'd*=continuous,sum,-5:5'. Later ones win."""
-    overrides = [Override()] * len(names)
+    overrides = [Override() for _ in names]
     for entry in entries:
         wanted, _, parts = entry.rpartition("=")
-        places = [
-            place
-            for place, name in enumerate(names)
+        chosen = [
+            override
+            for place, (name, override) in enumerate(zip(names, overrides))
             if wanted == str(place) or column_name(wanted) == column_name(name) or fnmatch.fnmatchcase(name, wanted)
         ]
         if not wanted:
             raise UserError(f"--action-kinds {entry}: expected {FORM}")
-        if not places:
+        if not chosen:
             raise UserError(f"--action-kinds {entry}: there is no column {wanted}, only {', '.join(names)}")
-        for place in places:
-            for part in parts.split(","):
-                overrides[place] = with_part(overrides[place], part, entry)
+        for override, part in itertools.product(chosen, parts.split(",")):
+            if part in KINDS:
+                override.kind = part
+            elif part in MERGES:
+                override.merge = part
+            else:
+                override.limits = parse_limits(part, entry)
     return overrides
 
 
-def with_part(override: Override, part: str, entry: str) -> Override:
-    if part in KINDS:
-        return replace(override, kind=part)
-    if part in MERGES:
-        return replace(override, merge=part)
+def parse_limits(part: str, entry: str) -> tuple[float, float]:
     try:
         low, high = map(float, part.split(":"))
     except ValueError as error:
         raise UserError(f"--action-kinds {entry}: expected {FORM}") from error
     if not -math.inf < low < high < math.inf:
         raise UserError(f"--action-kinds {entry}: LOW must be below HIGH")
-    return replace(override, limits=(low, high))
+    return low, high
 
 
 # --- kinds ---
@@ -156,7 +157,7 @@ def category_values(name: str, values: np.ndarray) -> tuple[float | str, ...]:
 def infer_columns(
     actions: list[np.ndarray], lengths: list[int], names: list[str], reduce: str, entries: Sequence[str] = ()
 ) -> list[Column]:
-    """Each column's kind and merging, from the rows of all recordings. `fit_ranges` completes them.
+    """Each column's kind and merging, from the rows of all recordings. `fit_range` completes them.
 
     lengths: the recordings' transitions; a further row of actions is never stored.
     entries: those of --action-kinds.
@@ -236,10 +237,6 @@ def fit_range(column: Column, train: np.ndarray, everything: np.ndarray) -> Colu
     return replace(column, low=low, high=high)
 
 
-def fit_ranges(columns: Sequence[Column], train: np.ndarray, everything: np.ndarray) -> list[Column]:
-    return [fit_range(column, train[:, place], everything[:, place]) for place, column in enumerate(columns)]
-
-
 def warn_of_misfit(columns: Sequence[Column], rows: np.ndarray) -> None:
     """Names the columns whose mapping, which other recordings gave, would change many of these values."""
     for column, values in zip(columns, rows.T):
@@ -288,9 +285,8 @@ def with_same_action_width(recordings: list[Recording]) -> list[Recording]:
 
     def problem_of(recording: Recording) -> str | None:
         own = recording.action.shape[1]
-        return (
-            f"{recording.name}: its actions have {own} columns, the others {width}" if own not in (0, width) else None
-        )
+        problem = f"{recording.name}: its actions have {own} columns, the others {width}"
+        return problem if own not in (0, width) else None
 
     return without_broken(recordings, problem_of)
 
@@ -334,7 +330,7 @@ def filled_columns(recordings: list[Recording], names: list[str], words: np.ndar
     return kept
 
 
-def matching_places(names: list[str], columns: list[Column], by_position: bool) -> list[int]:
+def matching_places(names: list[str], columns: Sequence[Column], by_position: bool) -> list[int]:
     """Where the columns of a dataset are among those of recordings that are added to it."""
     own = [*map(column_name, names)]
     wanted = [column_name(column.name) for column in columns]
@@ -388,7 +384,7 @@ def find_quaternions(parts: list[np.ndarray], is_candidate: np.ndarray) -> list[
 
 
 def align_quaternions(
-    parts: list[np.ndarray], names: list[str], is_candidate: np.ndarray, fixed: list[Column] | None
+    parts: list[np.ndarray], names: list[str], is_candidate: np.ndarray, fixed: Sequence[Column]
 ) -> None:
     """q and -q are one rotation. Picks the signs, in place, so that no recording jumps or mirrors the others."""
     for group in find_quaternions(parts, is_candidate):
@@ -410,11 +406,9 @@ def align_quaternions(
             )
 
 
-def with_columns(recordings: list[Recording], args: Settings, fixed: list[Column] | None = None) -> list[Recording]:
-    """Copies of the recordings without the columns that hold no actions, and with the kinds of the others.
-
-    fixed: the columns of the dataset that they are added to.
-    """
+def with_columns(recordings: list[Recording], args: Settings) -> list[Recording]:
+    """Copies of the recordings without the columns that hold no actions, and with the kinds of the others."""
+    fixed = args.inherited.columns
     names = column_names(recordings)
     if not names and (args.action_kinds or args.action_columns):
         raise UserError("--action-columns and --action-kinds need actions, and this import has none")
@@ -447,34 +441,35 @@ def with_columns(recordings: list[Recording], args: Settings, fixed: list[Column
     if not (labelled := with_transitions(recordings)):
         return recordings
     inferred = np.array([not one.kind for one in parse_overrides(args.action_kinds or (), names)])
-    for place in np.flatnonzero(words[places] & inferred):
+    for place in np.flatnonzero(words[places] & inferred).tolist():
         unify_spelling([used(one)[:, place] for one in labelled], names[place], fixed[place].values if fixed else ())
     align_quaternions([*map(used, labelled)], names, ~words[places] & inferred, fixed)
-    lengths = [len(used(one)) for one in labelled]
-    actions = [one.action for one in labelled]
-    columns = fixed or infer_columns(actions, lengths, names, args.reduce or "last", args.action_kinds or ())
-    if fixed and args.reduce and "reduce" not in args.inherited:
+    if not fixed:
+        actions = [one.action for one in labelled]
+        lengths = [len(used(one)) for one in labelled]
+        columns = infer_columns(actions, lengths, names, args.reduce or "last", args.action_kinds or ())
+    else:
+        merge = args.reduce if args.reduce and "reduce" not in args.inherited.flags else "last"
         columns = [
-            replace(one, merge=args.reduce) if one.merge == "last" and one.kind == "continuous" else one
-            for one in fixed
+            replace(one, merge=merge) if (one.kind, one.merge) == ("continuous", "last") else one for one in fixed
         ]
     return [replace(one, columns=columns) if one.is_labelled else one for one in recordings]
 
 
-def normalise_actions(episodes: list[Recording], fixed: list[Column] | None = None) -> dict[str, Any]:
+def normalise_actions(episodes: list[Recording], fixed: Sequence[Column] = ()) -> dict[str, Any]:
     """Brings the actions to [-1, 1] by the episodes for training, and prints how. Returns the mapping for meta.json.
 
     fixed: the mapping of the dataset that they are added to.
     """
     labelled = [episode for episode in episodes if episode.is_labelled]
-    columns = fixed or []
+    columns = [*fixed]
     if labelled and not fixed:
         train = [episode.action[:-1] for episode in labelled if episode.split == "train"]
         if not train:
             raise UserError(f"{labelled[0].clip} has actions, but no recording of the train split has any")
         everything = np.concatenate([episode.action[:-1] for episode in labelled])
-        columns = labelled[0].columns or [Column(name, low=0, high=0) for name in column_names(labelled)]
-        columns = fit_ranges(columns, np.concatenate(train), everything)
+        pairs = zip(np.concatenate(train).T, everything.T)
+        columns = [fit_range(column, *pair) for column, pair in zip(labelled[0].columns or (), pairs)]
         print(describe(columns))
     elif labelled:
         warn_of_misfit(columns, np.concatenate([episode.action[:-1] for episode in labelled]))

@@ -7,11 +7,12 @@ from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
 
+from tqdm import tqdm
+
 from common import media
 from common.cli import UserError
-from lamtools.importers import actions
+from lamtools.importers import actions, masks
 from lamtools.importers.actions import CHOOSE
-from lamtools.importers.clock import Timing
 from lamtools.importers.left_out import some_of
 from lamtools.importers.recordings import SPLITS, Recording, Settings
 from lamtools.importers.sources import INDEX, Exported, read_index, table_stem
@@ -31,14 +32,6 @@ def find_companion(folder: Path, clip: Path, root: Path, suffixes: tuple[str, ..
     return None
 
 
-def companion(folder: Path, clip: Path, root: Path, suffixes: tuple[str, ...]) -> Path:
-    """The same, or UserError."""
-    if path := find_companion(folder, clip, root, suffixes):
-        return path
-    name = (clip if clip.is_dir() else clip.with_suffix("")).relative_to(root)
-    raise UserError(f"{folder / name}{' or '.join(suffixes[:2])} is missing, which belongs to {clip}")
-
-
 def check_distinct(recordings: list[Recording], paths: Sequence[Path]) -> None:
     """Refuses one file for take2.mp4 and take2.mov, unless they hold the same frames. Cameras may share theirs."""
     owners: dict[tuple[str, Path], Recording] = {}
@@ -50,6 +43,26 @@ def check_distinct(recordings: list[Recording], paths: Sequence[Path]) -> None:
                 f"{path} may belong to {owner.clip} or to {recording.clip}; name it {owner.clip.name}{suffix} "
                 f"or {recording.clip.name}{suffix}"
             )
+
+
+def add_masks(
+    recordings: list[Recording], folder: Path, root: Path, labels: Sequence[str], camera: str | None
+) -> set[str]:
+    """Gives each recording its masks in a folder, and returns the absolute paths of their files."""
+    readers = []
+    for recording in tqdm(recordings, "looking at masks", disable=None):
+        if not (path := find_companion(folder, recording.clip, root, masks.SUFFIXES)):
+            raise UserError(
+                f"{folder / file_stem(recording.name)} or .npy is missing, which belongs to {recording.clip}"
+            )
+        frames = len(recording.times)
+        recording.masks = masks.open_masks(path, frames, labels, camera)
+        if recording.masks.files.count != frames:
+            raise UserError(f"{recording.clip} has {frames} frames, but {recording.masks.files.count} masks in {path}")
+        readers.append(recording.masks)
+    check_distinct(recordings, [reader.files.path for reader in readers])
+    masks.report(folder, readers)
+    return {os.path.abspath(path) for reader in readers for path in reader.files.paths()}
 
 
 def table_by_name(folder: Path, recording: Recording, root: Path) -> Path | None:
@@ -116,19 +129,13 @@ def add_actions(recordings: list[Recording], folder: Path, args: Settings) -> se
     stray = sorted({path for path in tables if not is_dataset(path.parent)} - {*paths, *index})
     if stray and len(paths) < len(found):
         print(f"warning: action files that match no recording: {some_of(stray, 20)}")
-    header = None if args.action_header is None else args.action_header == "yes"
     headerless = any(map(actions.starts_with_data, paths))
-    timing = Timing(args.time_column, args.log_start, args.action_shift or 0, args.log_gaps == "rest")
-    columns = args.action_columns or ()
     notes = defaultdict(list)
     orders: dict[frozenset[str], list[str]] = {}
     taken: dict[str, Path] = {}
     left_out: dict[str, Path] = {}
     for recording, path in zip(recordings, paths):
-        times = recording.times if recording.has_clock else None
-        read = actions.load_actions(
-            path, len(recording.times), times, columns, header, headerless, timing, index.get(path), recording.images
-        )
+        read = actions.load_actions(path, recording, args, headerless, index.get(path))
         taken |= dict.fromkeys(read.names or (), path)
         left_out |= dict.fromkeys(read.left_out, path)
         for name in sorted(taken.keys() & left_out.keys() - {""}):

@@ -13,7 +13,7 @@ from PIL import Image
 
 from common import media
 from common.cli import UserError, open_hdf5
-from lamtools.importers.recordings import Recording, Settings, decoded, frames_of
+from lamtools.importers.recordings import Recording, Settings
 from lamtools.importers.stores import is_frame_stack
 
 FITS = {"crop": "center crop", "pad": "letterbox", "squash": "stretch"}
@@ -27,19 +27,19 @@ MAX_REPEATS = 8  # a picture that stays for more frames is a pause
 DARK, BLACK = 0.6, 0.05  # of the brightness of the frames around, and of all frames
 
 
-def thumbnail(image: np.ndarray) -> np.ndarray:
-    return np.asarray(Image.fromarray(image).resize((SIDE, SIDE), Image.Resampling.BOX), np.int16)
+def thumbnail(image: np.ndarray, side: int = SIDE) -> np.ndarray:
+    return np.asarray(Image.fromarray(image).resize((side, side), Image.Resampling.BOX), np.int16)
 
 
 def activity(recording: Recording) -> np.ndarray:
     """Where its masks lie, or else where it shows motion, (SIDE, SIDE). Zero if the camera moves."""
     count = len(recording.frames)
-    if recording.mask_reader:
-        masks = recording.mask_reader.read(np.unique(np.linspace(0, count - 1, 16, dtype=int)))
+    if recording.masks:
+        masks = recording.masks.read(np.unique(np.linspace(0, count - 1, 16, dtype=int)))
         return np.sum([thumbnail(mask * np.uint8(255)) for mask in masks], axis=0)
     margin = max(0, count // 2 - 200)  # a video decodes all frames between the samples
     numbers = np.unique(np.linspace(margin, count - 1 - margin, 16, dtype=int))
-    change = abs(np.diff([thumbnail(frame) for frame in frames_of(recording, numbers)], axis=0)).max(3)
+    change = abs(np.diff([thumbnail(frame) for frame in recording.read_frames(numbers)], axis=0)).max(3)
     return (change > MOVED).sum(0) * (np.median(change) <= STILL)
 
 
@@ -51,7 +51,7 @@ def report_fit(recordings: list[Recording], args: Settings) -> None:
     lost = {}
     for recording in recordings[:: math.ceil(len(recordings) / SAMPLES) or 1]:
         with contextlib.suppress(UserError):  # reported when the recording is written
-            height, width = next(decoded(recording)).shape[:2]
+            height, width = next(recording.decoded()).shape[:2]
             if height != width:
                 shapes.add(f"{width} x {height}")
             if height != width and args.fit == "crop":
@@ -64,7 +64,7 @@ def report_fit(recordings: list[Recording], args: Settings) -> None:
         print(f"frames of {', '.join(sorted(shapes))} pixels become square by {FITS[args.fit]} (--fit {args.fit})")
     if margins:  # a moving camera or background hides from the check below where the agent is
         print(f"this drops {', or '.join(sorted(margins))}; if the agent goes there, use --fit pad or --fit squash")
-    what = "agent's masks" if any(recording.mask_reader for recording in recordings) else "motion"
+    what = "agent's masks" if any(recording.masks for recording in recordings) else "motion"
     if lost and (share := np.mean([*lost.values()])) > MAX_LOST[what]:
         camera = f" of camera {vars(args)['camera']}" if vars(args).get("camera") else ""
         print(
@@ -76,7 +76,7 @@ def report_fit(recordings: list[Recording], args: Settings) -> None:
 def picture_durations(recording: Recording) -> list[int]:
     """For how many frames each picture stays while the scene moves, in the middle of a recording."""
     first = max(0, len(recording.frames) // 2 - 24)
-    frames = frames_of(recording, np.arange(first, min(first + 48, len(recording.frames))))
+    frames = recording.read_frames(np.arange(first, min(first + 48, len(recording.frames))))
     peaks = abs(np.diff([*map(thumbnail, frames)], axis=0)).max((1, 2, 3))
     return [
         int(after - before)

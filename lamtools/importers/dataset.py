@@ -15,13 +15,12 @@ import numpy as np
 from tqdm import tqdm
 
 from common import media
-from common.action_columns import Column
 from common.cli import UserError, atomic_path, in_processes, open_hdf5, require_room, write_json
 from lamtools.importers import content, left_out, resume
 from lamtools.importers.columns import normalise_actions, with_same_action_width
 from lamtools.importers.episodes import make_episodes
-from lamtools.importers.masks import open_masks, same_aspect
-from lamtools.importers.recordings import SPLITS, Recording, Settings, decoded
+from lamtools.importers.masks import Masks, same_aspect
+from lamtools.importers.recordings import SPLITS, Recording, Settings
 from lamtools.importers.sources import LISTING_COLUMNS, write_listing
 from lamtools.robot.sources import read_listing, source_file
 
@@ -35,22 +34,21 @@ def shard_rows(episodes: list[Recording], args: Settings) -> Iterator[dict[str, 
     """For each frame its row of the observations, and of the masks if there are any."""
     for _, group in itertools.groupby(episodes, lambda episode: (episode.clip, episode.name)):
         parts = list(group)  # of one recording, decoded in one pass
-        times = np.concatenate([part.times for part in parts])
         numbers = np.concatenate([part.frames for part in parts])
-        whole = replace(parts[0], times=times, frames=numbers, action=np.empty((len(times), 0)))
-        masks = (whole.mask_reader or open_masks(whole.masks)).read(numbers) if whole.masks else None
-        for frame in decoded(whole):
+        reader = parts[0].masks
+        masks = reader.read(numbers) if reader else iter(())
+        for frame in parts[0].read_frames(numbers):
             row = {"video/observation": media.as_square(frame, args.size, args.fit)}
-            if masks:
+            if reader:
                 mask = media.flipped(next(masks), args.flip)
-                check_mask_shape(whole, mask, frame)
+                check_mask_shape(reader, mask, frame)
                 row["video/mask"] = np.packbits(media.as_square(mask, args.size, args.fit))
             yield row
 
 
-def check_mask_shape(recording: Recording, mask: np.ndarray, frame: np.ndarray) -> None:
+def check_mask_shape(reader: Masks, mask: np.ndarray, frame: np.ndarray) -> None:
     if not same_aspect(mask.shape, frame.shape):
-        raise UserError(f"{recording.masks}: masks of {mask.shape} pixels for frames of {frame.shape[:2]}")
+        raise UserError(f"{reader.files.path}: masks of {mask.shape} pixels for frames of {frame.shape[:2]}")
 
 
 def make_shard(path: Path, episodes: list[Recording], args: Settings) -> None:
@@ -67,14 +65,10 @@ def make_shard(path: Path, episodes: list[Recording], args: Settings) -> None:
         file["episode_start"] = starts
         if any(episode.is_labelled for episode in episodes):
             file["action"] = shard_actions(episodes)
-        write_sources(source_file(path), episodes)
-
-
-def write_sources(path: Path, episodes: list[Recording]) -> None:
-    frame = np.concatenate([episode.frames for episode in episodes])
-    time = np.concatenate([episode.times - episode.origin for episode in episodes])
-    with atomic_path(path) as temporary:
-        np.savez(temporary, frame=frame, time=time, fingerprint=[episode.fingerprint for episode in episodes])
+        numbers = np.concatenate([episode.frames for episode in episodes])
+        times = np.concatenate([episode.times - episode.origin for episode in episodes])
+        with atomic_path(source_file(path)) as sources:
+            np.savez(sources, frame=numbers, time=times, fingerprint=[episode.fingerprint for episode in episodes])
 
 
 def shard_actions(episodes: list[Recording]) -> np.ndarray:
@@ -108,25 +102,15 @@ class Plan:
     listing: list[dict[str, str]]  # the rows of episodes.csv
 
 
-def count_labelled(episodes: list[Recording]) -> dict[str, int]:
-    """How many episodes of each split have actions. Prints it, unless none has."""
+def make_plan(
+    episodes: list[Recording], args: Settings, folder: Path, settings: dict[str, Any], shard_bytes: float
+) -> Plan:
+    meta: dict[str, Any] = settings | {"renders": ["video"], "image_size": args.size, "shards": {}}
+    meta |= normalise_actions(episodes, args.inherited.columns)
     counts = {split: sum(one.is_labelled for one in episodes if one.split == split) for split in SPLITS}
     if total := sum(counts.values()):
         print(f"{total} of {len(episodes)} episodes have actions: {counts['train']} in train, {counts['test']} in test")
-    return counts
-
-
-def make_plan(
-    episodes: list[Recording],
-    args: Settings,
-    folder: Path,
-    settings: dict[str, Any],
-    shard_bytes: float,
-    fixed: list[Column] | None = None,
-) -> Plan:
-    meta: dict[str, Any] = settings | {"renders": ["video"], "image_size": args.size, "shards": {}}
-    meta |= normalise_actions(episodes, fixed)
-    meta["labelled_episodes"] = count_labelled(episodes)
+    meta["labelled_episodes"] = counts
     meta["applied_flip"] = mode(episode.flip for episode in episodes)
     meta["depth_range"] = next((episode.depth_range for episode in episodes if episode.depth_range), None)
     shards = {}
@@ -147,20 +131,14 @@ def make_plan(
     return Plan(meta, shards, listing)
 
 
-def check_disk_space(plan: Plan, folder: Path, size: int) -> None:
-    episodes = [episode for path, shard in plan.shards.items() if not path.exists() for episode in shard]
-    needed = sum(len(one.times) * size**2 * (3 + bool(one.masks) / 8) + 4 * one.action.size for one in episodes)
-    require_room(folder, needed, "lower --size or --fps, or take another --data-dir")
-
-
 def source_shapes(episodes: list[Recording]) -> list[tuple[int, ...]]:
     """Height and width of the source frames, to check later masks against. Also checks those given now."""
     shapes = set()
     for episode in {episode.clip: episode for episode in reversed(episodes)}.values():
-        frame = next(decoded(episode))
+        frame = next(episode.decoded())
         shapes.add(frame.shape[:2])
-        if episode.mask_reader:
-            check_mask_shape(episode, next(episode.mask_reader.read([0])), frame)
+        if episode.masks:
+            check_mask_shape(episode.masks, next(episode.masks.read([0])), frame)
     return sorted(shapes)
 
 
@@ -181,12 +159,6 @@ def has_same_content(plan: Plan, meta: dict[str, Any], args: Settings) -> bool:
     return all(has_actions_of(path, shard) and starts_with(path, shard, args) for path, shard in written.items())
 
 
-def has_same_frames(plan: Plan, args: Settings) -> bool:
-    """Whether masks that were made for the stored frames still fit."""
-    written = {path: episodes[0] for path, episodes in plan.shards.items() if path.exists()}
-    return all(starts_with(path, [replace(first, masks=None)], args) for path, first in written.items())
-
-
 def import_episodes(episodes: list[Recording], args: Settings, folder: Path, plan: Plan, restart: bool) -> None:
     meta = resume.read_meta(folder)
     same_episodes = has_same_episodes(plan, folder, meta)
@@ -194,8 +166,10 @@ def import_episodes(episodes: list[Recording], args: Settings, folder: Path, pla
     if not can_resume:
         if "added" in meta:
             raise UserError(f"{folder} has grown, so its first import can no longer change. Take another --name.")
-        if resume.is_in_use(folder, meta) and not (restart and same_episodes and has_same_frames(plan, args)):
-            raise UserError(f"{folder}: its input is now read differently. Take another --name, or delete {folder}.")
+        if resume.is_in_use(folder, meta):  # masks that were made for the stored frames must still fit
+            firsts = {path: [replace(shard[0], masks=None)] for path, shard in plan.shards.items() if path.exists()}
+            if not (restart and same_episodes and all(starts_with(path, firsts[path], args) for path in firsts)):
+                raise UserError(f"{folder}: its input is now read differently. {resume.START_ANEW.format(folder)}")
         plan.meta["source_shapes"] = source_shapes(episodes)
         if stale := resume.written_shards(folder, meta):
             print(f"{folder}: its shards no longer match the input, and are written again")
@@ -219,7 +193,7 @@ def find_undecodable(recordings: list[Recording], workers: int) -> dict[str, str
 
     def first_error(recording: Recording) -> str | None:
         try:
-            for _ in decoded(recording):
+            for _ in recording.decoded():
                 pass
         except UserError as error:
             return str(error)
@@ -231,15 +205,9 @@ def find_undecodable(recordings: list[Recording], workers: int) -> dict[str, str
 
 
 def write_dataset(
-    recordings: list[Recording],
-    args: Settings,
-    folder: Path,
-    settings: dict[str, Any],
-    shard_bytes: float,
-    fixed: list[Column] | None = None,
-    dataset_step: float | None = None,
+    recordings: list[Recording], args: Settings, folder: Path, settings: dict[str, Any], shard_bytes: float
 ) -> None:
-    """Writes or resumes a dataset. `fixed` and `dataset_step` are those of another one, which it is going to join.
+    """Writes or resumes a dataset.
 
     Damage inside a video only shows when it is decoded. Checking first would double the time of every import, so the
     check runs after a failure, and the import starts again without the damaged episodes.
@@ -251,9 +219,11 @@ def write_dataset(
     while True:
         left_out.report(undecodable.items())
         recordings = [recording for recording in recordings if recording.name not in undecodable]
-        episodes = make_episodes(recordings, args, fixed, dataset_step)
-        plan = make_plan(episodes, args, folder, settings | {"undecodable": undecodable}, shard_bytes, fixed)
-        check_disk_space(plan, folder, args.size)
+        episodes = make_episodes(recordings, args)
+        plan = make_plan(episodes, args, folder, settings | {"undecodable": undecodable}, shard_bytes)
+        missing = [episode for path, shard in plan.shards.items() if not path.exists() for episode in shard]
+        needed = sum(len(one.times) * args.size**2 * (3 + bool(one.masks) / 8) + 4 * one.action.size for one in missing)
+        require_room(folder, needed, "lower --size or --fps, or take another --data-dir")
         try:
             import_episodes(episodes, args, folder, plan, restart)
             return

@@ -9,13 +9,12 @@ from functools import partial
 import numpy as np
 
 from common import media
-from common.action_columns import Column
 from common.cli import UserError
 from lamtools.importers import left_out
-from lamtools.importers.clock import RESTS, Log
+from lamtools.importers.clock import RESTS
 from lamtools.importers.columns import parse_overrides, with_columns
 from lamtools.importers.left_out import some_of
-from lamtools.importers.recordings import SPLITS, Recording, Settings
+from lamtools.importers.recordings import SPLITS, Log, Recording, Settings
 
 SAME_STEP = 0.1  # the share by which the time steps within a dataset may differ
 MAX_THINNING = 4  # a recording that is slower still is rather a stray one than the rate of the dataset
@@ -62,11 +61,12 @@ def frames_at_rate(recording: Recording, fps: float) -> np.ndarray:
     return np.unique(np.searchsorted(times, beats + media.SAME_TIME, "right") - 1)
 
 
-def thinning(recordings: list[Recording], args: Settings, dataset_step: float | None) -> list[int]:
+def thinning(recordings: list[Recording], args: Settings) -> list[int]:
     """For each recording, the factor by which it is too fast for the slowest one, or for the dataset that it joins.
 
     UserError if that is no whole number, since some of its transitions would then be longer than others.
     """
+    dataset_step = args.inherited.time_step
     steps = [1 / args.fps if args.fps else one.period * (args.stride or 1) for one in recordings]
     step = dataset_step or max(steps)
     slowest = args.data_dir / args.name if dataset_step else recordings[steps.index(step)].clip
@@ -146,7 +146,7 @@ def cut(recording: Recording, args: Settings) -> list[Recording]:
     kept = kept[kept >= (args.skip_frames or 0)]
     if len(kept) < 2:
         return []
-    merges = [column.merge for column in recording.columns or ()] or [args.reduce or "last"] * action.shape[1]
+    merges = [column.merge for column in recording.columns or ()]
     number = ((times[kept] - times[0]) / (args.clip_seconds or np.inf) + 1e-6).astype(int)
     if recording.logged is not None:  # an episode ends where its actions do
         number += np.append(0, np.cumsum(~recording.logged))[kept]
@@ -251,12 +251,9 @@ def report_unlogged(recordings: list[Recording]) -> None:
             print(RESTS)
 
 
-def make_episodes(
-    recordings: list[Recording], args: Settings, fixed: list[Column] | None = None, dataset_step: float | None = None
-) -> list[Recording]:
-    """fixed, dataset_step: the action columns and the time step of the dataset that they are added to."""
-    recordings = with_columns(recordings, args, fixed)
-    factors = thinning(recordings, args, dataset_step)
+def make_episodes(recordings: list[Recording], args: Settings) -> list[Recording]:
+    recordings = with_columns(recordings, args)
+    factors = thinning(recordings, args)
     settings = [replace(args, stride=factor * (args.stride or 1)) for factor in factors]
     parts = [*map(cut, recordings, settings)]
     too_short = [recording.name for recording, own in zip(recordings, parts) if not own]
@@ -276,10 +273,8 @@ def make_episodes(
         return episodes
     source = vars(args).get("folder")
     if missing := sorted({*SPLITS} - {episode.split for episode in episodes}):
-        if len(episodes) == 1 and not episodes[0].skip_if_broken:
-            raise UserError(
-                f"{source}: 1 episodes in its videos and folders of images, but each split needs one; "
-                "--clip-seconds makes more"
-            )
-        raise UserError(f"{source} has {len(episodes)} usable episodes, which leaves none for the {missing[0]} split")
+        advice = "; --clip-seconds makes more" if len(episodes) == 1 else ""
+        raise UserError(
+            f"{source} has {len(episodes)} usable episodes, which leaves none for the {missing[0]} split{advice}"
+        )
     return episodes

@@ -2,40 +2,31 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
-from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
-from PIL import Image
+import pandas as pd
 
 from common import media
 from common.cli import UserError, open_hdf5
 from lamtools.importers.actions import is_finite
+from lamtools.importers.content import thumbnail
 from lamtools.importers.left_out import some_of
-from lamtools.importers.recordings import SPLITS, Recording, Settings, frames_of
+from lamtools.importers.recordings import SPLITS, Recording, Settings
 from lamtools.importers.sources import fingerprints, frame_sources, shard_paths
 from lamtools.robot.sources import UNKNOWN_FRAME, episode_lengths
 
 SAMPLES = 6
-THUMBNAIL = (16, 16)
+SIDE = 16  # pixels of a thumbnail
 TOLERANCE = 2  # gray levels, by which versions of a decoder may differ
 
 
 class NothingNewError(UserError):
     """A dataset holds all the recordings that were to be added."""
-
-
-@dataclass(frozen=True)
-class Stored:
-    """An episode in a shard."""
-
-    shard: Path
-    row: int  # of its first frame
-    frame: np.ndarray  # as in `Sources`
-    time: np.ndarray
 
 
 @dataclass(frozen=True)
@@ -59,60 +50,36 @@ class Glimpse:
         return all(abs(thumbnail_of(number) - stored).max() <= TOLERANCE for number, stored in pairs)
 
 
-def thumbnail(frame: np.ndarray) -> np.ndarray:
-    return np.asarray(Image.fromarray(frame).resize(THUMBNAIL, Image.Resampling.BOX), np.int16)
+def stored_frames(folder: Path, split: str, shard_count: int) -> pd.DataFrame:
+    """For each frame in a split's first shards: its `Sources`, its recording's fingerprint, its shard and its row."""
+    shards = shard_paths(folder, split, 0, shard_count)
+    lengths = [*map(episode_lengths, shards)]
+    return pd.DataFrame(vars(frame_sources(folder, split, shard_count))).assign(
+        fingerprint=np.array(fingerprints(folder, split, shard_count), object).repeat(np.concatenate(lengths)),
+        shard=np.array(shards, object).repeat([*map(sum, lengths)]),
+        row=np.concatenate([np.arange(sum(each)) for each in lengths]),
+    )
 
 
-def glimpse_of(name: str, episodes: list[Stored]) -> Glimpse:
-    episodes = sorted(episodes, key=lambda episode: (episode.frame[0], episode.time[0]))
-    starts = np.cumsum([0, *(len(episode.frame) for episode in episodes)])
-    places = np.linspace(0, starts[-1] - 1, SAMPLES).astype(int)
+def glimpse_of(name: str, frames: pd.DataFrame) -> Glimpse:
+    samples = frames.sort_values(["frame", "time"]).iloc[np.linspace(0, len(frames) - 1, SAMPLES).astype(int)]
     thumbnails = []
-    for place, number in zip(places, np.searchsorted(starts, places, "right") - 1):
-        episode = episodes[number]
-        with media.naming(episode.shard), open_hdf5(episode.shard) as file:
-            thumbnails.append(thumbnail(file["video/observation"][episode.row + place - starts[number]]))
-    frame = np.concatenate([episode.frame for episode in episodes])
-    time = np.concatenate([episode.time for episode in episodes])
-    return Glimpse(name, frame[places], time[places], len(frame), np.stack(thumbnails))
+    for shard, row in zip(samples["shard"], samples["row"]):
+        with media.naming(shard), open_hdf5(shard) as file:
+            thumbnails.append(thumbnail(file["video/observation"][row], SIDE))
+    return Glimpse(name, samples["frame"].to_numpy(), samples["time"].to_numpy(), len(frames), np.stack(thumbnails))
 
 
-class Held:
-    """The recordings in the first `shards` of each of a dataset's splits."""
+def recognise(recording: Recording, glimpses: list[Glimpse], args: Settings) -> str | None:
+    """The name of the glimpse that shows a recording, if one does."""
 
-    def __init__(self, folder: Path, shards: dict[str, int]) -> None:
-        self.names: dict[str, str] = {}  # by fingerprint
-        others = defaultdict(list)
-        for split in SPLITS:
-            source = frame_sources(folder, split, shards[split])
-            known = iter(fingerprints(folder, split, shards[split]))
-            t = 0
-            for shard in shard_paths(folder, split, 0, shards[split]):
-                first = t
-                for length in episode_lengths(shard):
-                    here = slice(t, t + length)
-                    if fingerprint := next(known):
-                        self.names.setdefault(fingerprint, source.recording[t])
-                    else:
-                        others[source.recording[t]].append(
-                            Stored(shard, t - first, source.frame[here], source.time[here])
-                        )
-                    t += length
-        self.glimpses = [glimpse_of(name, episodes) for name, episodes in others.items()]
+    @functools.cache
+    def thumbnail_of(number: int) -> np.ndarray:
+        return thumbnail(media.as_square(next(recording.read_frames(np.array([number]))), args.size, args.fit), SIDE)
 
-    def name_of(self, recording: Recording, args: Settings) -> str | None:
-        """Under which name the dataset holds a recording, if it does."""
-
-        @functools.cache
-        def thumbnail_of(number: int) -> np.ndarray:
-            return thumbnail(media.as_square(next(frames_of(recording, np.array([number]))), args.size, args.fit))
-
-        if recording.fingerprint in self.names:
-            return self.names[recording.fingerprint]
-        try:
-            return next((each.name for each in self.glimpses if each.shows(recording, thumbnail_of)), None)
-        except UserError:  # reported when it is written
-            return None
+    with contextlib.suppress(UserError):  # reported when it is written
+        return next((each.name for each in glimpses if each.shows(recording, thumbnail_of)), None)
+    return None
 
 
 def report(pairs: list[tuple[Recording, str]], what: str) -> None:
@@ -122,21 +89,24 @@ def report(pairs: list[tuple[Recording, str]], what: str) -> None:
         print(f"left out: {len(pairs):,} recordings {what}: {some_of(names)}; --copies keep imports them")
 
 
-def without_held(recordings: list[Recording], held: Held, args: Settings) -> list[Recording]:
+def without_held(recordings: list[Recording], args: Settings) -> list[Recording]:
     """The recordings that the dataset lacks."""
     if args.copies == "keep":
         return recordings
-    names = [held.name_of(recording, args) for recording in recordings]
+    folder = args.data_dir / args.name
+    frames = pd.concat([stored_frames(folder, split, args.inherited.shards[split]) for split in SPLITS])
+    is_known = frames["fingerprint"] != ""
+    known = frames[is_known].groupby("fingerprint")["recording"].first().to_dict()
+    glimpses = [glimpse_of(str(name), rows) for name, rows in frames[~is_known].groupby("recording", sort=False)]
+    names = [known.get(recording.fingerprint) or recognise(recording, glimpses, args) for recording in recordings]
     pairs = [(recording, name) for recording, name in zip(recordings, names) if name]
-    report(pairs, f"that {args.data_dir / args.name} already holds")
+    report(pairs, f"that {folder} already holds")
     if any(recording.is_labelled for recording, _ in pairs):
         print("their actions in the dataset stay as they are; only a new import changes those")
     return [recording for recording, name in zip(recordings, names) if not name]
 
 
 def has_other_actions(recording: Recording, original: Recording) -> bool:
-    if not recording.is_labelled:
-        return False
     own, other = recording.action[:-1], original.action[:-1]
     rows = min(len(own), len(other))
     return own.shape[1] != other.shape[1] or bool(((own[:rows] != other[:rows]) & is_finite(own[:rows])).any())
@@ -161,7 +131,7 @@ def without_copies(recordings: list[Recording], args: Settings) -> list[Recordin
         original = originals[recording.fingerprint or recording.name]
         if recording is original:
             kept.append(recording)
-        elif has_other_actions(recording, original):
+        elif recording.is_labelled and has_other_actions(recording, original):
             print(f"warning: {recording.name} seems to have the frames of {original.name}, but has other actions")
             kept.append(recording)
         else:

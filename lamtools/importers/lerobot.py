@@ -24,7 +24,7 @@ from common.cli import UserError, parse_json, read_json, refuse_pointer
 from lamtools.importers.actions import Actions, by_position, join_arrays
 from lamtools.importers.companions import add_actions
 from lamtools.importers.left_out import ChoiceError, skipping, some_of
-from lamtools.importers.pixels import as_upright_rgb, packet_fingerprint
+from lamtools.importers.pixels import as_upright_rgb, packet_fingerprint, video_frames
 from lamtools.importers.recordings import UNLISTED, Recording, Settings, with_stated_splits
 from lamtools.importers.stores import choose_actions, choose_camera, decode_image, refuse_unsupported
 
@@ -222,7 +222,7 @@ def check_lengths(root: Path, lengths: dict[int, tuple[int, int]]) -> None:
             raise misnumbered(root, f"the video of episode {first} is as long as episode {first + step}", first)
 
 
-def read_tables(root: Path, features: list[str], chosen: range, by_name: bool = False) -> dict[int, list[pd.DataFrame]]:
+def read_tables(root: Path, features: list[str], chosen: range, by_name: bool) -> dict[int, list[pd.DataFrame]]:
     """The rows of each episode, with the file and the row that they come from.
 
     by_name: whether a file's name tells its episode, rather than its episode_index.
@@ -259,7 +259,7 @@ def ordered_rows(parts: list[pd.DataFrame]) -> pd.DataFrame:
 
 
 def named_actions(
-    rows: pd.DataFrame, features: list[str], columns: Sequence[str] = (), names: dict[str, list[str]] | None = None
+    rows: pd.DataFrame, features: list[str], columns: Sequence[str], names: dict[str, list[str]]
 ) -> Actions:
     if not features:
         return Actions(np.empty((len(rows), 0)))
@@ -278,7 +278,7 @@ def is_whole(rows: pd.DataFrame, entry: dict[str, Any]) -> bool:
 
 
 def episode_times(
-    clip: Path, times: np.ndarray, rows: pd.DataFrame, entry: dict[str, Any], fps: float, starts: Sequence[float] = ()
+    clip: Path, times: np.ndarray, rows: pd.DataFrame, entry: dict[str, Any], fps: float, starts: Sequence[float]
 ) -> np.ndarray:
     """Of the `times` of a video's frames, the one for each row. starts: when each episode in that video begins."""
     half = 0.5 / fps
@@ -363,7 +363,6 @@ def read_lerobot(args: Lerobot) -> list[Recording]:
                 raise UserError(f"{root / 'meta'} does not list it")
             rows = ordered_rows(tables.pop(number, []))
             frames = np.arange(len(rows))
-            read_frames = None
             fingerprint = ""
             if camera in videos:
                 clip = root / video_name(info, camera, listing[number])
@@ -372,6 +371,7 @@ def read_lerobot(args: Lerobot) -> list[Recording]:
                 in_video = starts[listing[number].get("chunk_index"), listing[number].get("file_index")]
                 times = episode_times(clip, stored, rows, listing[number], info["fps"], in_video)
                 fingerprint = packet_fingerprint(checksums[np.searchsorted(stored, times)])
+                read_frames = functools.partial(video_frames, clip, times, True)
             else:
                 clip = rows["file"].iloc[0]
                 if not is_whole(rows, listing[number]):

@@ -18,7 +18,6 @@ NOISE = 12  # gray levels by which compression moves a flat area, at most
 LUMA = np.array([0.299, 0.587, 0.114], np.float32)
 MAX_LABELS = 32  # an image with more colors than this has shades
 BLACK = (0,)
-VIRIDIS_ZERO = (68, 1, 84)  # the background of a mask saved by matplotlib
 
 
 class AmbiguousError(Exception):
@@ -182,8 +181,6 @@ def find_background(samples: list[Pixels], tolerance: float) -> Label:
         return usual
     if has_black and (not tolerance or on_border(BLACK) > 0.2):
         return BLACK
-    if on_border(VIRIDIS_ZERO) > 0.2 and (tolerance or all(len(labels_in(one)) <= 2 for one in samples)):
-        return VIRIDIS_ZERO
     raise AmbiguousError("no label or color is clearly the background")
 
 

@@ -7,7 +7,7 @@ import hashlib
 import itertools
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -18,9 +18,8 @@ from tqdm import tqdm
 from common import media
 from common.cli import UserError
 from lamtools.importers.left_out import some_of
-from lamtools.importers.recordings import Recording, Settings, decoded, frames_of, without_broken
+from lamtools.importers.recordings import Reader, Recording, Settings, without_broken
 
-Reader = Callable[[np.ndarray], Iterator[np.ndarray]]  # frames by their numbers
 FULL_16_BITS = (0.0, 65535.0)
 DEPTH_RECORDINGS = 50  # from which the range of depth maps is inferred
 RANGE_FRAMES = 5  # of a recording, from which the range of its pixels is inferred
@@ -87,12 +86,8 @@ def converted(path: Path, read: Reader, convention: Convention, numbers: np.ndar
         yield from map(convention.apply, read(numbers))
 
 
-def video_frames(recording: Recording, numbers: np.ndarray) -> Iterator[np.ndarray]:
-    return media.frames_at(recording.clip, recording.times[numbers], recording.skip_if_broken, deep=True)
-
-
-def stored_frames(recording: Recording) -> Reader:
-    return recording.read_frames or partial(video_frames, recording)
+def video_frames(clip: Path, times: np.ndarray, strict: bool, numbers: np.ndarray) -> Iterator[np.ndarray]:
+    return media.frames_at(clip, times[numbers], strict, deep=True)
 
 
 def sample(read: Reader, length: int, count: int) -> Iterator[np.ndarray]:
@@ -117,13 +112,8 @@ def frame_fingerprint(read: Reader, length: int) -> str:
 
 def white_of_floats(recording: Recording) -> int:
     """1 or 255. `as_frame` checks every frame against this guess, and so refuses a range between the two."""
-    frames = sample(stored_frames(recording), len(recording.frames), RANGE_FRAMES)
+    frames = sample(recording.read_frames, len(recording.frames), RANGE_FRAMES)
     return 255 if any(pixels.max() > 16 for pixels in frames) else 1
-
-
-def is_depth(pixels: np.ndarray) -> bool:
-    """Whether a frame has one channel of more than 8 bits."""
-    return pixels.dtype != np.uint8 and pixels.squeeze().ndim == 2
 
 
 def depth_range(recordings: list[Recording]) -> tuple[float, float]:
@@ -132,7 +122,7 @@ def depth_range(recordings: list[Recording]) -> tuple[float, float]:
     is_16_bits = True
     for recording in recordings[:: -(-len(recordings) // DEPTH_RECORDINGS)]:
         with contextlib.suppress(UserError):  # reported when the recording is written
-            for pixels in sample(stored_frames(recording), len(recording.frames), RANGE_FRAMES):
+            for pixels in sample(recording.read_frames, len(recording.frames), RANGE_FRAMES):
                 is_16_bits &= pixels.dtype.kind != "f" and pixels.max() <= 65535
                 samples.append(pixels.ravel()[:: 1 + 2 * (pixels.size // 100_000)].astype(np.float64))
     values = np.concatenate(samples)
@@ -149,8 +139,8 @@ def depth_range(recordings: list[Recording]) -> tuple[float, float]:
 
 def range_to_apply(recordings: list[Recording], args: Settings) -> tuple[float, float]:
     """For depth maps without --pixel-range: the range of the dataset that they join, or else their own."""
-    limits = args.inherited.get("depth_range") or depth_range(recordings)
-    if args.inherited and "depth_range" not in args.inherited and limits != FULL_16_BITS:
+    limits = args.inherited.depth_range or depth_range(recordings)
+    if args.inherited.lacks_depth_range and limits != FULL_16_BITS:
         raise UserError(
             f"{args.data_dir / args.name} did not record the range of its depth maps; add the --pixel-range that its "
             "import printed, and prints again under another --name"
@@ -162,7 +152,7 @@ def blank_problem(recording: Recording) -> str | None:
     """Decodes a recording until two pixels differ, which they usually do in its first frame."""
     color = None
     with contextlib.suppress(UserError):
-        for frame in decoded(recording):
+        for frame in recording.decoded():
             color = frame[0, 0] if color is None else color
             if (frame != color).any():
                 return None
@@ -172,9 +162,9 @@ def blank_problem(recording: Recording) -> str | None:
     return None
 
 
-def warn_of_hdr(videos: set[Path]) -> None:
+def warn_of_hdr(clips: set[Path]) -> None:
     formats = {}
-    for video in sorted(videos):
+    for video in sorted(clip for clip in clips if clip.suffix.lower() in media.VIDEOS | media.OTHER_VIDEOS):
         with contextlib.suppress(UserError), media.open_video(video) as (_, stream):
             if name := HDR_TRANSFERS.get(stream.codec_context.color_trc):
                 formats[video] = name
@@ -183,48 +173,35 @@ def warn_of_hdr(videos: set[Path]) -> None:
         print(f"warning: {listed}: HDR ({name}) is not tone-mapped, so its colors are pale; convert it to SDR")
 
 
-def as_upright_rgb(
-    recordings: list[Recording], args: Settings, assumed: Mapping[str, Convention] | None = None
-) -> list[Recording]:
-    """The recordings with frames that follow the flags, or else what is `assumed` by name; without blank ones.
-
-    Those that have no fingerprint yet get one.
-    """
-    deep = set()
+def as_upright_rgb(recordings: list[Recording], args: Settings) -> list[Recording]:
+    """Makes the recordings' frames follow the flags, gives each a fingerprint, and returns those that are not blank."""
+    deep = {}
     whites = {}
     varied = set()  # the recordings whose first frame is enough to show that they are not blank
-    for place, recording in enumerate(tqdm(recordings, "looking at frames", disable=None)):
-        if not recording.fingerprint:
-            recording.fingerprint = frame_fingerprint(stored_frames(recording), len(recording.frames))
+    for recording in tqdm(recordings, "looking at frames", disable=None):
+        recording.fingerprint = recording.fingerprint or frame_fingerprint(recording.read_frames, len(recording.frames))
         with contextlib.suppress(UserError):
-            for first in sample(stored_frames(recording), len(recording.frames), 1):
-                if is_depth(first):
-                    deep.add(place)
+            for first in sample(recording.read_frames, len(recording.frames), 1):
+                if first.dtype != np.uint8 and first.squeeze().ndim == 2:
+                    deep[recording.name] = recording
                 elif first.dtype.kind == "f" and not args.pixel_range:
-                    whites[place] = white_of_floats(recording)
+                    whites[recording.name] = white_of_floats(recording)
                 elif first.ndim == 3 and first.shape[2] == 3 and not args.pixel_range and (first != first[0, 0]).any():
                     varied.add(recording.name)
-    pixel_range = args.pixel_range or (
-        range_to_apply([recordings[place] for place in sorted(deep)], args) if deep else None
-    )
-    ranges = dict.fromkeys(range(len(recordings)) if args.pixel_range else deep, pixel_range)
+    depths = args.pixel_range or (range_to_apply([*deep.values()], args) if deep else None)
 
-    results = []
     conventions: Counter[Convention] = Counter()
-    for place, recording in enumerate(recordings):
-        guess = assumed[recording.name] if assumed else Convention()
-        flip, channels = args.flip or guess.flip, args.channels or guess.channels
-        convention = Convention(flip, channels, ranges.get(place), whites.get(place, 255))
+    for one in recordings:
+        one.flip = args.flip or one.flip
+        one.channels = args.channels or one.channels
+        one.depth_range = depths if one.name in deep else None
+        convention = Convention(one.flip, one.channels, args.pixel_range or one.depth_range, whites.get(one.name, 255))
         conventions[convention] += 1
-        if recording.read_frames or convention != Convention():
-            read_frames = partial(converted, recording.clip, stored_frames(recording), convention)
-            recording = replace(recording, read_frames=read_frames, flip=convention.flip)
-            recording.depth_range = pixel_range if place in deep else None
-        results.append(recording)
+        one.read_frames = partial(converted, one.clip, one.read_frames, convention)
     for convention, count in conventions.items():
         print(f"frames of {count} recordings: {convention.describe()}")
-    warn_of_hdr({recording.clip for recording in recordings if not recording.read_frames})
-    return without_broken(results, lambda recording: None if recording.name in varied else blank_problem(recording))
+    warn_of_hdr({recording.clip for recording in recordings})
+    return without_broken(recordings, lambda recording: None if recording.name in varied else blank_problem(recording))
 
 
 # --- --second-camera ---
@@ -279,7 +256,9 @@ def watch_for_stalls(tiles: Iterator[np.ndarray], times: np.ndarray, views: list
 def tiled_frames(
     first: Recording, second: Recording, matching: np.ndarray, size: int, fit: str, numbers: np.ndarray
 ) -> Iterator[np.ndarray]:
-    pairs = zip(frames_of(first, numbers), frames_of(second, matching[numbers]))
+    distinct, counts = np.unique(matching[numbers], return_counts=True)  # a slower camera's frames repeat
+    lower = itertools.chain.from_iterable(map(itertools.repeat, second.read_frames(distinct), counts))
+    pairs = zip(first.read_frames(numbers), lower)
     tiles = (media.tiled(top, bottom, size, fit) for top, bottom in pairs)
     views = [f"{first.name}: the first camera", f"{second.name}: the second camera"]
     return watch_for_stalls(tiles, first.times[numbers] - first.times[0], views)
@@ -308,10 +287,3 @@ def with_second_camera(recordings: list[Recording], seconds: list[Recording], ar
     if unused := [name for name in others if name not in problems]:
         print(f"left out: {some_of(unused)}: no view of --camera {camera}")
     return tiled
-
-
-def check_flags(args: Settings) -> None:
-    if not vars(args)["camera"]:
-        raise UserError("--second-camera needs --camera, which names the first")
-    if vars(args).get("masks"):
-        raise UserError("--masks show one camera; with --second-camera, make masks with make_masks.py")

@@ -2,28 +2,38 @@
 
 from __future__ import annotations
 
-import itertools
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
 import numpy as np
 import tyro
 
-from common import media
 from common.action_columns import Column
 from common.cli import UserError
 from common.system import cpu_count
 from lamtools.importers import left_out
-from lamtools.importers.clock import Log
 from lamtools.importers.masks import Masks
 
 SPLITS = ("train", "test")
 UNLISTED = "unlisted"  # the split of a recording that its source lists in neither
 Shift = Literal[-9, -8, -7, -6, -5, -4, -3, -2, -1, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9]
+Reader = Callable[[np.ndarray], Iterator[np.ndarray]]  # a recording's frames, by their ascending numbers
+
+
+@dataclass(frozen=True)
+class Inherited:
+    """What --add takes from the dataset that the recordings join."""
+
+    flags: Collection[str] = ()  # the names of those that are the dataset's, rather than the command's
+    depth_range: tuple[float, float] | None = None
+    lacks_depth_range: bool = False  # earlier versions did not record it
+    columns: Sequence[Column] = ()
+    time_step: float | None = None
+    shards: Mapping[str, int] = field(default_factory=dict)  # how many each split had before this addition
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -90,8 +100,7 @@ class Settings:
     """folder of the data sets"""
     workers: int = cpu_count()
     """processes; they have no influence on what is written"""
-    inherited: tyro.conf.Suppress[Mapping[str, Any]] = field(default_factory=dict, compare=False)
-    """no flag: what --add has taken from the dataset"""
+    inherited: tyro.conf.Suppress[Inherited] = field(default_factory=Inherited, compare=False)
 
     def check(self) -> None:
         """Refuses flags that contradict each other."""
@@ -105,6 +114,8 @@ class Settings:
             raise UserError("--time-column and --log-start need --actions")
         if self.log_gaps and (not self.actions or self.time_column == "none"):
             raise UserError("--log-gaps needs --actions with a time column")
+        if self.second_camera and not vars(self)["camera"]:
+            raise UserError("--second-camera needs --camera, which names the first")
         self.episode_range()
 
     def episode_range(self) -> range:
@@ -112,6 +123,27 @@ class Settings:
         if not match:
             raise UserError(f"--episodes {self.episodes}: expected START:STOP, such as 0:50")
         return range(int(match[1] or 0), int(match[2] or sys.maxsize))
+
+
+@dataclass(frozen=True)
+class Log:
+    """The time in which each row of a table is in effect, in seconds since its recording's first frame."""
+
+    start: np.ndarray  # float64 (rows,), ascending
+    end: np.ndarray  # the next row's start, unless the logger stalled or stopped
+    step: float  # the usual time between two rows
+
+    def __getitem__(self, rows: slice) -> Log:
+        return Log(self.start[rows], self.end[rows], self.step)
+
+    def totals(self, amounts: np.ndarray, times: np.ndarray) -> np.ndarray:
+        """How much falls between each two `times`, if each row spreads its amount evenly over its time."""
+        after = np.cumsum(amounts, dtype=np.float64)
+        return np.diff(np.interp(times, np.c_[self.start, self.end].ravel(), np.c_[after - amounts, after].ravel()))
+
+    def covers(self, times: np.ndarray) -> np.ndarray:
+        """Between which two `times` it has rows."""
+        return self.totals(self.end - self.start, times) > np.diff(times) / 2 - 1e-9
 
 
 @dataclass
@@ -123,14 +155,14 @@ class Recording:
     times: np.ndarray  # float64 (T,), in seconds
     frames: np.ndarray  # int64 (T,), their numbers in the recording
     action: np.ndarray  # (T, A) or (T-1, A), with A = 0 if it is action-free; row t leads from frame t to t+1
-    masks: Path | None = None
+    read_frames: Reader
+    masks: Masks | None = None
     split: str | None = None
-    read_frames: Callable[[np.ndarray], Iterator[np.ndarray]] | None = None  # by their numbers; None for a video
-    mask_reader: Masks | None = None
     skip_if_broken: bool = False  # rather than refuse the whole import
     action_names: list[str] | None = None  # of its columns, if the source has any
-    columns: list[Column] | None = None  # their kinds, see `with_columns`; None: all are continuous
-    flip: str = "none"  # what `read_frames` does to the stored frames
+    columns: list[Column] | None = None  # their kinds, see `with_columns`
+    flip: str = "none"  # what turns the stored frames upright
+    channels: str = "rgb"  # the order of their colors
     origin: float = 0.0  # of an episode: the time of its recording's first frame
     action_frames: np.ndarray | None = None  # if its table has rows only for these frames; `action` repeats them
     log: Log | None = None  # if `action` holds the rows of a log instead: when each applies
@@ -155,20 +187,9 @@ class Recording:
         """The usual seconds between two frames; 0 if they have no clock."""
         return float(np.median(np.diff(self.times))) if self.has_clock and len(self.times) > 1 else 0.0
 
-
-def decoded(recording: Recording) -> Iterator[np.ndarray]:
-    """Its frames at their own resolution, uint8 (H, W, 3)."""
-    if recording.read_frames:
-        return recording.read_frames(recording.frames)
-    return media.frames_at(recording.clip, recording.times, recording.skip_if_broken)
-
-
-def frames_of(recording: Recording, numbers: np.ndarray) -> Iterator[np.ndarray]:
-    """Frames by ascending numbers, which may repeat."""
-    distinct, counts = np.unique(numbers, return_counts=True)
-    part = replace(recording, times=recording.times[distinct], frames=distinct, action=np.empty((len(distinct), 0)))
-    for frame, count in zip(decoded(part), counts):
-        yield from itertools.repeat(frame, count)
+    def decoded(self) -> Iterator[np.ndarray]:
+        """Its frames at their own resolution, uint8 (H, W, 3)."""
+        return self.read_frames(self.frames)
 
 
 def without_broken(recordings: list[Recording], problem_of: Callable[[Recording], str | None]) -> list[Recording]:

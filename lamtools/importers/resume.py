@@ -16,6 +16,7 @@ SOURCES = ("folder", "masks", "actions")
 SUMMARY = ("files", "newest")  # of all sources together; datasets without fingerprints have only these
 MASK_SETTINGS = {"mask_labels", "masks_fingerprint"}
 FORMER = {"time_column": "none", "copies": "keep"}  # what imports did before these flags existed
+START_ANEW = "Take another --name, or delete {}. --add adds only the new recordings."
 
 
 def read_meta(folder: Path) -> dict[str, Any]:
@@ -30,6 +31,11 @@ def read_meta(folder: Path) -> dict[str, Any]:
             f"{folder} holds files of an earlier version; take another --name, or see import_data.py legacy"
         )
     return {}
+
+
+def imports_of(meta: dict[str, Any]) -> list[dict[str, Any]]:
+    """The settings of a dataset's first import, and of each addition."""
+    return [meta, *meta.get("added", [])]
 
 
 def source_kind(settings: Mapping[str, Any]) -> str:
@@ -65,7 +71,7 @@ def remove_partial_files(folder: Path) -> None:
             path.unlink()
 
 
-def describe_sources(settings: dict[str, Any], data_dir: Path) -> dict[str, Any]:
+def describe_sources(settings: dict[str, Any], data_dir: Path, follows_links: bool = True) -> dict[str, Any]:
     """Fingerprints of the names, sizes and modification times of the input files."""
     description: dict[str, Any] = {"files": 0, "newest": 0}
     roots = {name: Path(settings[name]).resolve() for name in SOURCES if settings.get(name)}
@@ -74,7 +80,7 @@ def describe_sources(settings: dict[str, Any], data_dir: Path) -> dict[str, Any]
         inner = [other for other in (*roots.values(), *outputs) if root in other.parents]
         digest = hashlib.sha256()
         files = (folder / name for folder, _, names in walk(root) for name in names if name[0] != ".")
-        for path in [root] if root.is_file() else sorted(files, key=str):
+        for path in [root] if root.is_file() else sorted(files if follows_links else root.rglob("[!.]*"), key=str):
             if not path.is_file():
                 continue
             status = path.stat()
@@ -84,6 +90,14 @@ def describe_sources(settings: dict[str, Any], data_dir: Path) -> dict[str, Any]
                 digest.update(os.fsencode(f"{path.relative_to(root)} {status.st_size} {status.st_mtime_ns}\n"))
         description[f"{name}_fingerprint"] = digest.hexdigest()[:16]
     return description
+
+
+def without_links(meta: dict[str, Any], settings: dict[str, Any], data_dir: Path) -> dict[str, Any]:
+    """The parts of a stored description that still hold if linked folders are ignored, as earlier versions did."""
+    entries = [entry for entry in imports_of(meta) if entry.get("folder") == str(settings["folder"])]
+    description = describe_sources(settings, data_dir, follows_links=False) if entries else {}
+    stored = {name: value for name, value in description.items() if any(one.get(name) == value for one in entries)}
+    return {name: value for name, value in stored.items() if value != settings[name]}
 
 
 def former_settings(folder: Path, meta: dict[str, Any]) -> dict[str, Any]:
@@ -118,9 +132,7 @@ def must_restart(folder: Path, meta: dict[str, Any], settings: dict[str, Any]) -
     shown = [name for name in different if name not in (*fingerprints, "newest")]
     changes = "; ".join(f"{name} was {meta.get(name)}, is {settings[name]}" for name in shown)
     if only_files:
-        raise UserError(
-            f"{folder}: its input has changed since it was imported ({changes or 'files were modified'}). "
-            f"Take another --name, or delete {folder}. --add adds only the new recordings."
-        )
+        cause = f"its input has changed since it was imported ({changes or 'files were modified'})"
+        raise UserError(f"{folder}: {cause}. {START_ANEW.format(folder)}")
     more = " --add adds other recordings to it." if "folder" in changed else ""
     raise UserError(f"{folder} was begun with other settings: {changes}. {advice(folder)}{more}")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
@@ -14,10 +13,10 @@ from tqdm import tqdm
 
 from common import media
 from common.cli import UserError
-from lamtools.importers import masks, resume
-from lamtools.importers.companions import add_actions, check_distinct, companion
+from lamtools.importers import resume
+from lamtools.importers.companions import add_actions, add_masks
 from lamtools.importers.folders import Clip, find_clips, report_unused, search_clips
-from lamtools.importers.pixels import as_upright_rgb, packet_fingerprint
+from lamtools.importers.pixels import as_upright_rgb, packet_fingerprint, video_frames
 from lamtools.importers.recordings import SPLITS, Recording, Settings
 
 
@@ -36,6 +35,13 @@ class Videos(Settings):
     source_fps: float | None = None
     """frame rate of folders of images, from which --fps then takes some; None: --fps"""
 
+    def check(self) -> None:
+        super().check()
+        if (self.mask_labels and not self.masks) or ((self.action_columns or self.action_shift) and not self.actions):
+            raise UserError("--mask-labels needs --masks, and --action-columns and --action-shift need --actions")
+        if self.masks and self.second_camera:
+            raise UserError("--masks show one camera; with --second-camera, make masks with make_masks.py")
+
 
 def read_images(folder: Path, names: list[str], numbers: np.ndarray) -> Iterator[np.ndarray]:
     return (media.read_image(folder / names[number], deep=True) for number in numbers)
@@ -44,7 +50,7 @@ def read_images(folder: Path, names: list[str], numbers: np.ndarray) -> Iterator
 def as_recording(clip: Clip, split: str | None, args: Videos) -> Recording:
     fingerprint = ""
     if clip.images:
-        if "fps" in args.inherited and not args.source_fps:
+        if "fps" in args.inherited.flags and not args.source_fps:
             raise UserError(
                 f"{clip.path}: images store no frame rate; give it with --source-fps, for --fps {args.fps:g}"
             )
@@ -61,36 +67,17 @@ def as_recording(clip: Clip, split: str | None, args: Videos) -> Recording:
         frames=np.arange(len(times)),
         action=np.empty((len(times), 0)),
         split=split,
-        read_frames=partial(read_images, clip.path, clip.images) if clip.images else None,
+        read_frames=partial(read_images, clip.path, clip.images)
+        if clip.images
+        else partial(video_frames, clip.path, times, False),
         has_clock=bool(not clip.images or args.source_fps or args.fps),
         fingerprint=fingerprint,
         images=clip.images,
     )
 
 
-def add_masks(recordings: list[Recording], folder: Path, args: Videos) -> set[str]:
-    """Finds and checks the masks of each recording. Returns the absolute paths of their files."""
-    paths = [companion(folder, recording.clip, args.folder, masks.SUFFIXES) for recording in recordings]
-    check_distinct(recordings, paths)
-    readers = []
-    for recording, path in zip(tqdm(recordings, "looking at masks", disable=None), paths):
-        frames = len(recording.times)
-        recording.masks = path
-        reader = masks.open_masks(path, frames, args.mask_labels or (), args.camera)
-        if reader.files.count != frames:
-            raise UserError(
-                f"{recording.clip} has {frames} frames, but {reader.files.count} masks in {recording.masks}"
-            )
-        recording.mask_reader = reader
-        readers.append(reader)
-    masks.report(folder, readers)
-    return {os.path.abspath(path) for reader in readers for path in reader.files.paths()}
-
-
 def read_videos(args: Videos, only_frames: bool = False) -> list[Recording]:
     """only_frames: without masks and actions, and without listing unused files."""
-    if (args.mask_labels and not args.masks) or ((args.action_columns or args.action_shift) and not args.actions):
-        raise UserError("--mask-labels needs --masks, and --action-columns and --action-shift need --actions")
     has_splits = all((args.folder / split).is_dir() for split in SPLITS)
     if has_splits and args.test is not None:
         raise UserError(f"{args.folder} is already split into train and test; leave out --test")
@@ -112,7 +99,7 @@ def read_videos(args: Videos, only_frames: bool = False) -> list[Recording]:
     if only_frames:
         return recordings
     if args.masks and recordings:
-        used |= add_masks(recordings, args.masks, args)
+        used |= add_masks(recordings, args.masks, args.folder, args.mask_labels or (), args.camera)
     if args.actions and recordings:
         used |= add_actions(recordings, args.actions, args)
     report_unused([args.folder, *companions], used)

@@ -1,6 +1,7 @@
 """Small inputs for the importers' tests. Frame t shows the number t in its top rows, and a disc at `mask(t)`."""
 
 import io
+import itertools
 import json
 import zlib
 from collections.abc import Callable, Iterable, Sequence
@@ -21,6 +22,7 @@ from PIL import Image
 import import_data
 from common.action_columns import decode, from_meta
 from common.data import Dataset
+from lamtools.importers.recordings import Recording
 from lamtools.importers.sources import frame_sources, write_tables
 
 T = 12
@@ -102,6 +104,31 @@ def write_videos(folder: Path, count: int = 2, suffix: str = ".mp4", **options: 
         draw = partial(marked, f"{folder.parent.name}/{folder.name}/{number}")
         write_video(folder / f"take{number}{suffix}", **{"draw": draw} | options)
     return folder
+
+
+def write_images(folder: Path, frames: Iterable[np.ndarray], names: Iterable[str] = ()) -> Path:
+    """Two takes of the same images, by default named 0.png, 1.png and so on."""
+    for pixels, name in zip(frames, names or map("{}.png".format, itertools.count())):
+        for take in ("take0", "take1"):
+            Image.fromarray(pixels).save(new(folder / take / name))
+    return folder
+
+
+def write_table(path: Path, columns: Any) -> None:
+    pd.DataFrame(columns).to_csv(new(path), index=False)
+
+
+def with_tables(folder: Path, *tables: Any) -> tuple:
+    """The words that import a video for each table."""
+    for take, table in enumerate(tables):
+        write_table(folder / f"actions/take{take}.csv", table)
+    videos = write_videos(folder / "in", len(tables), numbers=range(len(pd.DataFrame(tables[0]))))
+    return "videos", videos, "--actions", folder / "actions"
+
+
+def without_pixels(times: np.ndarray, action: Any = None, name: str = "take", **fields: Any) -> Recording:
+    action = np.empty((len(times), 0)) if action is None else action
+    return Recording(Path(name), name, times, np.arange(len(times)), action, lambda numbers: iter(()), **fields)
 
 
 def write_lerobot(
@@ -227,6 +254,10 @@ def by_recording(folder: Path) -> dict[str, pd.DataFrame]:
         table = pd.DataFrame({"recording": source.recording, "split": split} | actions, source.frame)
         parts.append(table.iloc[dataset.transitions])
     return {name: rows.drop(columns="recording") for name, rows in pd.concat(parts).groupby("recording")}
+
+
+def files(folder: Path) -> dict[Path, bytes]:
+    return {path.relative_to(folder): path.read_bytes() for path in folder.rglob("[!.]*.*")}
 
 
 def export(folder: Path, target: Path) -> Path:

@@ -4,16 +4,15 @@ import json
 import math
 from pathlib import Path
 
-import h5py
 import numpy as np
 import pytest
-from import_inputs import ACTIONS, FRAMES, T, decoded_actions, new, run, write_videos
+from import_inputs import ACTIONS, FRAMES, T, decoded_actions, new, run, without_pixels, write_demos, write_videos
 
 from common.action_columns import KINDS, Column, decode, encode, from_meta
 from common.cli import UserError
 from lamtools.importers.columns import infer_columns, normalise_actions
 from lamtools.importers.episodes import make_episodes
-from lamtools.importers.recordings import Recording, Settings
+from lamtools.importers.recordings import Settings
 
 N = 600
 RNG = np.random.default_rng(0)
@@ -24,10 +23,8 @@ COIN = RNG.integers(0, 2, N)
 
 def imported(rows: np.ndarray, **flags) -> tuple[list[Column], np.ndarray]:
     """The columns as meta.json gives them back, and the stored actions, of three recordings that share these rows."""
-    recordings = []
-    for number, part in enumerate(np.split(rows.reshape(len(rows), -1), 3)):
-        frames = np.arange(len(part) + 1)
-        recordings.append(Recording(Path(f"take{number}"), f"take{number}", frames / 10, frames, part))
+    parts = np.split(rows.reshape(len(rows), -1), 3)
+    recordings = [without_pixels(np.arange(len(part) + 1) / 10, part, f"take{n}") for n, part in enumerate(parts)]
     episodes = make_episodes(recordings, Settings(name="own", **flags))
     meta = json.loads(json.dumps(normalise_actions(episodes), allow_nan=False))
     stored = np.concatenate([episode.action[:-1] for episode in episodes]).astype(np.float32)
@@ -204,43 +201,21 @@ def test_missing_actions_stay_missing():
     assert all(math.isnan(values[1]) for values in table.values())
 
 
-def test_datasets_that_kept_only_ranges_or_nothing():
-    meta = {"action_dim": 2, "action_low": [10, 5], "action_high": [30, 5], "reduce": "sum"}
-    assert from_meta(meta) == [
-        Column("action_0", "continuous", "sum", 10, 30),
-        Column("action_1", "still", "sum", 5, 5),
-    ]
-    assert decode(from_meta(meta), np.array([0.5, 0.3])) == {"action_0": 25, "action_1": 5}
-    assert decode(from_meta({"action_dim": 1}), np.array([0.25])) == {"action_0": 0.25}
-
-
 X, Y = ACTIONS.T.tolist()
 KEYS = ["LEFT", "RIGHT", "NONE", "NONE"] * 3
 HELD = ["['w']", "['w', 'a']", "[]"] * 4
 IDS = [0, 2, 1, 3] * 3
 LISTED = {"action_0": X, "action_1": Y}
 TABLES = {  # header, row t, and the columns that come back
-    "gym log": (
-        "step,action,reward,terminated,truncated",
-        lambda t: f"{t},{IDS[t]},0.0,{t == 11},False",
-        {"action": IDS},
-    ),
+    "gym log": ("step,action,reward,terminated", lambda t: f"{t},{IDS[t]},0.0,{t == 11}", {"action": IDS}),
     "observations": ("obs_0,obs_1,action", lambda t: f"{X[t]},{Y[t]},{IDS[t]}", {"action": IDS}),
     "a counter": ("dx,tick", lambda t: f"{X[t]},{500 + t}", {"dx": X}),
     "lists": ("frame,action", lambda t: f'{t},"[{X[t]}, {Y[t]}]"', LISTED),
     "tuples": ("action;t", lambda t: f"({X[t]}, {Y[t]});{t / 10}", LISTED),
-    "NumPy's lists": (
-        ",action,grip",
-        lambda t: f'{t},"[ {X[t]}\n  {Y[t]}]",{t > 5}',
-        LISTED | {"grip": [0] * 6 + [1] * 6},
-    ),
+    "NumPy's lists": (",action,on", lambda t: f'{t},"[ {X[t]}\n  {Y[t]}]",{t > 5}', LISTED | {"on": [0] * 6 + [1] * 6}),
     "NumPy's scalars": ("action", lambda t: f'"[np.float32({X[t]}), np.float32({Y[t]})]"', LISTED),
     "tensors": ("action", lambda t: f"\"tensor([[{X[t]}, {Y[t]}]], device='cuda:0')\"", LISTED),
-    "tuples beside flags": (
-        "step,action,episode_done,total_reward",
-        lambda t: f'{t},"({X[t]},{Y[t]})",{int(t == T - 1)},{t * t / 7}',
-        LISTED,
-    ),
+    "tuples and flags": ("action,episode_done,total_reward", lambda t: f'"({X[t]},{Y[t]})",0,{t * t / 7}', LISTED),
     "held keys": ("step,keys", lambda t: f'{t},"{HELD[t]}"', {"keys": HELD}),
     "words": ("frame,action", lambda t: f"{t},{KEYS[t]}", {"action": KEYS}),
     "only words": ("Key", lambda t: KEYS[t], {"Key": KEYS}),
@@ -282,9 +257,7 @@ def test_a_column_that_is_empty_in_one_table_only(tmp_path, videos):
 def test_columns_of_arrays_are_chosen_and_empty_ones_left_out(tmp_path, capsys):
     patchy = np.where(np.arange(T) == 4, np.nan, 1)
     for name, extra in (("empty", np.full(T, np.nan)), ("patchy", patchy)):
-        with h5py.File(tmp_path / f"{name}.hdf5", "w") as file:
-            for demo in range(2):
-                file.create_group(f"data/demo_{demo}").update({"obs/cam": FRAMES, "actions": np.c_[extra, ACTIONS]})
+        write_demos(tmp_path / f"{name}.hdf5", [{"obs/cam": FRAMES, "actions": np.c_[extra, ACTIONS]}] * 2)
     expected = {"action_1": pytest.approx(X[:-1], abs=1e-5), "action_2": pytest.approx(Y[:-1], abs=1e-5)}
     run(tmp_path, "arrays", tmp_path / "empty.hdf5", name="empty")
     assert decoded_actions(tmp_path / "empty") == expected

@@ -3,6 +3,8 @@
 import contextlib
 import importlib.util
 import json
+import os
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -10,7 +12,19 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from import_inputs import ACTIONS, ALL, FRAMES, T, assert_complete, decoded_actions, encoded, new, run
+from import_inputs import (
+    ACTIONS,
+    ALL,
+    FRAMES,
+    T,
+    assert_complete,
+    decoded_actions,
+    encoded,
+    frame,
+    new,
+    run,
+    write_demos,
+)
 
 from common.cli import UserError
 
@@ -252,3 +266,49 @@ def test_words_in_arrays(tmp_path):
         write(tmp_path / f"in/{number}.h5", {"rgb": FRAMES, "action": keys})
     run(tmp_path, "arrays", tmp_path / "in")
     assert decoded_actions(tmp_path / "own") == {"action": keys[:-1]}
+
+
+def test_robomimic(tmp_path):
+    """Its filter keys hold demo 3 out, and list demo 5 nowhere."""
+    others = {"obs/wrist_image": FRAMES, "obs/eef_pos": ACTIONS, "next_obs/wrist_image": FRAMES, "actions": ACTIONS}
+    demos = [others | {"obs/agentview_image": np.stack([frame(n + t) for t in ALL])} for n in range(11)]
+    path = write_demos(tmp_path / "image.hdf5", demos, env_args='{"env_kwargs": {"control_freq": 20}}')
+    with h5py.File(path, "a") as file:
+        file["mask/valid"] = np.array(["demo_3"], "S")
+        file["mask/train"] = np.array([f"demo_{n}" for n in range(11) if n not in (3, 5)], "S")
+    with pytest.raises(UserError, match=r"--camera is one of \['agentview_image', 'wrist_image'\]"):
+        run(tmp_path, "arrays", path)
+    episodes = run(tmp_path, "arrays", path, "--camera", "agentview_image", "--fps", 10, "--reduce", "last")
+    assert [one.numbers for one in episodes] == [[*range(n, n + T, 2)] for n in (0, 1, 2, 4, *range(6, 11), 3)]
+    np.testing.assert_allclose(episodes[0].actions, ACTIONS[1:-1:2], atol=1e-5)
+
+
+def test_libero_is_upside_down_and_stores_frames_after_their_actions(tmp_path):
+    demo = {"obs/agentview_rgb": FRAMES[:, ::-1], "actions": np.roll(ACTIONS, 1, axis=0)}
+    for task in ("open", "close"):
+        write_demos(tmp_path / f"in/{task}.hdf5", [demo] * 2, macros_image_convention="opengl", bddl_file_name=task)
+    with pytest.raises(UserError, match="add --source-fps"):
+        run(tmp_path, "arrays", tmp_path / "in", "--fps", 10)
+    assert_complete(run(tmp_path, "arrays", tmp_path / "in"), 4)
+
+
+def test_aloha(tmp_path, capsys):
+    jpegs = np.uint8([[*encoded(pixels[..., ::-1], "jpeg").ljust(3000, b"\0")] for pixels in FRAMES])
+    for number, images in enumerate([FRAMES, jpegs, np.moveaxis(FRAMES, 3, 1) / 255, FRAMES[:5], FRAMES]):
+        arrays = {"observations/images/top": images, "action": ACTIONS[:, :1], "base_action": ACTIONS[:, 1:]}
+        write(tmp_path / f"in/episode_{number}.hdf5", arrays)
+    os.truncate(tmp_path / "in/episode_4.hdf5", 5000)
+    episodes = run(tmp_path, "arrays", tmp_path / "in", "--action", "action,base_action", "--workers", 2)
+    assert_complete(episodes, 3)
+    assert all(abs(one.frames - FRAMES.astype(int)).mean() < 5 for one in episodes)
+    printed = capsys.readouterr().out
+    assert "episode_3.hdf5 has 5 frames" in printed and "episode_4.hdf5 cannot be read" in printed
+
+
+def test_fifty_episodes_that_are_left_out_for_one_reason_get_one_line(tmp_path, capsys):
+    for number in range(53):
+        write(tmp_path / f"in/{number}.npz", {"rgb": FRAMES[:3], "act": ACTIONS[: 3 if number < 3 else 5 + number % 7]})
+    (tmp_path / "in/0.npz").write_text("damaged")
+    assert len(run(tmp_path, "arrays", tmp_path / "in")) == 2
+    damaged, too_long = re.findall("left out: .*", capsys.readouterr().out)
+    assert "0.npz" in damaged and "likewise 49 more: 4.npz, 5.npz" in too_long

@@ -5,14 +5,27 @@ import random
 import numpy as np
 import pandas as pd
 import pytest
-from import_inputs import ACTIONS, FRAMES, by_recording, export, new, run, write_demos, write_lerobot, write_videos
+from import_inputs import (
+    ACTIONS,
+    FRAMES,
+    by_recording,
+    export,
+    new,
+    run,
+    without_pixels,
+    write_demos,
+    write_lerobot,
+    write_videos,
+)
 
 from common.cli import UserError
 from lamtools.importers.actions import load_actions
+from lamtools.importers.columns import with_columns
 from lamtools.importers.episodes import cut
-from lamtools.importers.recordings import Recording, Settings
+from lamtools.importers.recordings import Settings
 
 COUNT = 60  # frames, at 30 per second
+DEFAULTS = Settings(name="")
 UNIX = 1_714_607_999  # a second before midnight
 
 
@@ -92,7 +105,8 @@ def test_jitter_drift_and_rounding_leave_rows_with_their_frames(tmp_path):
     dates = pd.to_datetime(UNIX + times + 0.4, unit="s").strftime("%Y-%m-%d %H:%M:%S")
     for stamps in (times + jitter, UNIX + 1.01 * times, times + 1 / 30, dates, np.arange(600), np.zeros(600)):
         pd.DataFrame({"time": stamps, "x": position(times)}).to_csv(tmp_path / "a.csv", index=False)
-        np.testing.assert_allclose(load_actions(tmp_path / "a.csv", 600, times).values[:, 0], position(times))
+        read = load_actions(tmp_path / "a.csv", without_pixels(times), DEFAULTS)
+        np.testing.assert_allclose(read.values[:, 0], position(times))
 
 
 def test_an_unknown_origin_is_printed_and_can_be_given(videos, tmp_path, capsys):
@@ -177,9 +191,9 @@ def test_a_log_in_random_forms_gives_the_same_actions(tmp_path):
         if rng.random() < 0.4:
             lines = ["Aufnahme für den linken Arm vom Montag", "", *lines]
         path.write_bytes(rng.choice(["\n", "\r\n"]).join(lines).encode(rng.choice(["utf-8-sig", "utf-16", "cp1252"])))
-        read = load_actions(path, len(times), times)
-        recording = Recording(path, "", times, np.arange(20), read.values, log=read.log, logged=read.logged)
-        (episode,) = cut(recording, Settings(name=""))
+        read = load_actions(path, without_pixels(times), DEFAULTS)
+        recordings = with_columns([without_pixels(times, read.values, log=read.log, logged=read.logged)], DEFAULTS)
+        (episode,) = cut(*recordings, DEFAULTS)
         assert read.titles == [*values], seed
         assert episode.action[:-1].T.tolist() == [column[4:95:5].tolist() for column in values.values()], seed
 

@@ -4,13 +4,12 @@ import re
 
 import numpy as np
 import pytest
-from import_inputs import new, run, write_video
+from checkout import SHARED
+from import_inputs import new, run, write_demos, write_video
 from PIL import Image
 
 from common.cli import UserError
-from common.installation import ROOT
 
-SHARED = ROOT.parent / "shared"
 WALL = Image.fromarray(np.random.default_rng(0).integers(70, 150, (9, 16, 3), np.uint8))
 
 
@@ -186,3 +185,35 @@ def test_dictionaries_in_npz(load):
     assert_right(result, episodes)
     assert "Python objects in infos" in result[1]
     assert len(load(arrays | {"actions": rows}, "--action", "none")[0]) == 6
+
+
+def test_a_crop_names_what_it_drops_also_if_the_camera_moves(load):
+    frames = np.stack([np.roll(frame, 3 * t, axis=1) for t, frame in enumerate(drive(0, width=128)[0])])
+    words = {"frames": frames}, "--action", "none", "--episode-ends", 10
+    assert re.search("drops 40 pixels each at the left and right.*--fit pad", load(*words)[1])
+    assert "drops" not in load(*words, "--fit", "pad")[1]
+
+
+def test_dark_frames_are_named(load):
+    episodes, arrays = buffer()
+    frames = arrays["frames"].reshape(6, 20, 48, 48, 3)
+    frames[:, 0] = 0
+    frames[:, 1] //= 2  # the camera's exposure settles
+    assert re.search("such as 0, 1 of a.npz episode 0.* --skip-frames 2\n", load(arrays)[1])
+    assert_right(load(arrays, "--skip-frames", 2), [(frames[2:], actions[2:]) for frames, actions in episodes])
+    frames[:, 13] = 0
+    assert "dark frames, such as 0, 1, 13 of a.npz episode 0. Remove" in load(arrays)[1]
+
+
+def test_stale_first_frames_are_named(tmp_path, load):
+    episodes, arrays = buffer()
+    arrays["frames"][::20] = arrays["frames"][19]
+    demos = [{"obs/cam": frames, "actions": one[1]} for frames, one in zip(np.split(arrays["frames"], 6), episodes)]
+    assert re.search("first frames do not belong.* --skip-frames 1\n", load(write_demos(tmp_path / "a.h5", demos))[1])
+
+
+@pytest.mark.parametrize("side", [12, 48], ids=["in a corner", "lights the room"])
+def test_a_lamp_is_no_reset(load, side):
+    _, arrays = buffer()
+    arrays["frames"].reshape(6, 20, 48, 48, 3)[:, :8, :side, :side] //= 2
+    assert "warning" not in load(arrays)[1]

@@ -2,6 +2,7 @@
 
 import csv
 import json
+import shutil
 import subprocess
 import sys
 from fractions import Fraction
@@ -19,9 +20,11 @@ from import_inputs import (
     T,
     assert_complete,
     by_recording,
-    frame,
     new,
     run,
+    with_tables,
+    write_demos,
+    write_images,
     write_lerobot,
     write_video,
     write_videos,
@@ -31,7 +34,8 @@ from scipy.spatial.transform import Rotation
 
 from common import media
 from common.cli import UserError
-from lamtools.robot.sources import read_listing
+from lamtools.importers.sources import frame_sources
+from lamtools.robot.sources import dataset_frame, read_listing
 
 
 def write_rates(folder, *rates, first=0):
@@ -43,14 +47,6 @@ def write_rates(folder, *rates, first=0):
 
 def steps(episodes):
     return [np.unique(np.diff(one.numbers)).item() for one in episodes]
-
-
-def with_tables(folder, *tables):
-    """The words that import a video for each table."""
-    for take, table in enumerate(tables):
-        pd.DataFrame(table).to_csv(new(folder / f"actions/take{take}.csv"), index=False)
-    videos = write_videos(folder / "in", len(tables), numbers=range(len(pd.DataFrame(tables[0]))))
-    return "videos", videos, "--actions", folder / "actions"
 
 
 def test_faster_recordings_get_the_time_step_of_the_dataset(tmp_path):
@@ -99,8 +95,8 @@ def test_repeated_frames_ask_for_a_stride(tmp_path, capsys):
 
 def test_rows_that_name_their_images_are_matched_by_those(tmp_path):
     table = pd.DataFrame({"file": [f"C:\\frames\\{t}.png" for t in ALL], "x": ACTIONS[:, 0], "y": ACTIONS[:, 1]})
-    for take, t in np.ndindex(2, T):
-        Image.fromarray(frame(t)).save(new(tmp_path / f"in/take{take}/{t}.png"))
+    write_images(tmp_path / "in", FRAMES)
+    for take in range(2):
         table.sort_values("file").to_csv(new(tmp_path / f"actions/take{take}.csv"), index=False)
     words = "videos", tmp_path / "in", "--actions", tmp_path / "actions"
     assert_complete(run(tmp_path, *words), 2)
@@ -215,3 +211,41 @@ def test_an_import_holds_the_lock_of_its_name(tmp_path):
         run(tmp_path, "videos", write_videos(tmp_path / "in"))
     try_to_lock()
     assert outcomes == [1, 0]
+
+
+@pytest.mark.parametrize("flags", [("--fps", 5), ("--stride", 2)])
+def test_frame_numbers_and_times(tmp_path, flags):
+    source = write_videos(tmp_path / "in", 3)
+    episodes = run(tmp_path, "videos", source, *flags, "--clip-seconds", 0.6, "--test", 0.5, "--reduce", "last")
+    shown = np.array([number for episode in episodes if episode.split == "test" for number in episode.numbers])
+    assert shown[0] == 6  # the split begins in the middle of a recording
+
+    def check(frame, time):
+        sources = frame_sources(tmp_path / "own", "test")
+        assert len(set(sources.recording[:3])) == len(set(sources.recording[3:])) == 1 < len(set(sources.recording))
+        np.testing.assert_array_equal(sources.frame, frame)
+        np.testing.assert_allclose(sources.time, time, atol=1e-6)
+
+    check(shown, shown / 10)
+    for path in tmp_path.glob("own/*/*.source.npz"):  # as older imports left it
+        path.unlink()
+    check(shown, shown / 10)
+    shutil.rmtree(source)
+    check(*((-1, shown / 10) if "--fps" in flags else (shown, np.nan)))
+
+
+def test_simulated_episodes_are_their_own_recordings(data_dir):
+    sources = frame_sources(data_dir / "planted", "test")
+    assert sources.recording[sources.frame == 0].tolist() == [f"test/0000{episode}" for episode in range(4)]
+
+
+@pytest.mark.parametrize("flags", ["", "--fit pad --flip both", "--fit squash --channels bgr --flip none"])
+def test_a_camera_frame_becomes_the_stored_one(tmp_path, flags):
+    frames = np.random.default_rng(0).integers(0, 256, (12, 30, 51, 3), np.uint8)
+    demos = [{"obs/cam": frames, "actions": ACTIONS}] * 2
+    write_demos(tmp_path / "in.hdf5", demos, macros_image_convention="opengl")
+    episodes = run(tmp_path, "arrays", tmp_path / "in.hdf5", "--size", 16, *flags.split())
+    meta = json.loads((tmp_path / "own/meta.json").read_text())
+    np.testing.assert_array_equal(dataset_frame(frames[3], meta), episodes[0].frames[3])
+    with pytest.raises(UserError, match="not float64"):
+        dataset_frame(frames[3] / 255, meta)

@@ -177,9 +177,11 @@ def test_corrected_masks_replace_imported_ones(tmp_path):
 
 
 @pytest.mark.parametrize("fit", ["crop", "pad", "squash"])
-def test_masks_at_the_resolution_of_the_video(tmp_path, fit):
+def test_masks_of_the_source_are_flipped_and_fitted_as_its_frames(tmp_path, fit):
     write_for_both(tmp_path, WHITE[:, :48])
-    episodes = run(tmp_path, "videos", tmp_path / "masks", "--size", 32, "--fit", fit)
+    flags = ("--masks", shutil.copytree(tmp_path / "masks", tmp_path / "copy"), "--flip", "vertical")
+    episodes = run(tmp_path, "videos", tmp_path / "masks", "--size", 32, "--fit", fit, *flags)
+    assert np.array_equal(episodes[1].masks, episodes[1].frames[..., 0] > 127)
     assert np.array_equal(added_later(tmp_path), episodes[1].frames[..., 0] > 127)
     write_for_both(tmp_path, WHITE[:, :, :48])
     with pytest.raises(UserError, match=r"expected \(32, 32\) or \(48, 64\)"):
@@ -199,13 +201,6 @@ def test_a_folder_per_object(tmp_path):
     np.testing.assert_array_equal(read(tmp_path / "masks/take0", "2"), cube)
     with pytest.raises(UserError, match="has the objects 001 002"):
         read(tmp_path / "masks/take0", "3")
-
-
-def test_later_masks_of_the_source_are_flipped_as_its_frames_were(tmp_path):
-    write_for_both(tmp_path, WHITE)
-    flags = ("--masks", tmp_path / "masks", "--flip", "vertical", "--size", 32)
-    episodes = run(tmp_path, "videos", write_videos(tmp_path / "in"), *flags)
-    np.testing.assert_array_equal(added_later(tmp_path), episodes[1].masks)
 
 
 def test_a_redirected_log_gets_no_progress_bars(tmp_path, capsys):

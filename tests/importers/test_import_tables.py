@@ -7,13 +7,20 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
+from import_inputs import without_pixels
 
 from common.cli import UserError
 from lamtools.importers.actions import load_actions
+from lamtools.importers.recordings import Settings
 from lamtools.segmentation.boxes import read_boxes
 
 NUMBER_TYPES = ["?", "u1", "i1", "i2", "u2", ">i4", "i8", "u8", "f2", "f4", ">f4", "f8"]
 EPISODES = {"train": 2, "test": 1}
+
+
+def read_untimed(path: Path, frames: int, headerless_siblings: bool = False, **flags) -> list:
+    recording = without_pixels(np.arange(frames), has_clock=False)
+    return load_actions(path, recording, Settings(name="", **flags), headerless_siblings).values.tolist()
 
 
 def write_in_random_dialect(path: Path, table: pd.DataFrame, header: bool, rng: random.Random) -> None:
@@ -51,7 +58,7 @@ def test_actions_in_random_forms(tmp_path):
                 table.insert(0, "frame", np.arange(rows) + rng.randint(0, 1))
             two_integers = table.shape[1] == 2 and dtype.kind in "iu"  # without a header, like decimal commas
             write_in_random_dialect(path, table, two_integers or rng.random() < 0.5, rng)
-        read = load_actions(path, frames, np.arange(frames) / 10).values
+        read = load_actions(path, without_pixels(np.arange(frames) / 10), Settings(name="")).values
         assert np.array_equal(2 * read, 2 * values.astype(np.float64)), seed
         assert (read.dtype.kind == "f") == (dtype.kind == "f"), seed
 
@@ -62,9 +69,9 @@ def test_actions_in_random_forms(tmp_path):
         (",0,1\n0,5,6\n1,7,8\n", {}, [[5, 6], [7, 8]]),
         ("0,1\n5,6\n7,8\n3,4\n", {}, [[5, 6], [7, 8], [3, 4]]),
         ("0,1\n5,6\n", {}, [[0, 1], [5, 6]]),
-        ("0,1\n5,6\n7,8\n", {"header": True}, [[5, 6], [7, 8]]),
+        ("0,1\n5,6\n7,8\n", {"action_header": "yes"}, [[5, 6], [7, 8]]),
         ("0,1\n5,6\n7,8\n", {"headerless_siblings": True}, [[0, 1], [5, 6], [7, 8]]),
-        ("0,1\n.5,6\n.7,8\n", {"header": False}, [[0, 1], [0.5, 6], [0.7, 8]]),
+        ("0,1\n.5,6\n.7,8\n", {"action_header": "no"}, [[0, 1], [0.5, 6], [0.7, 8]]),
         ("x\n\N{MINUS SIGN}0.5\n0.25\n", {}, [[-0.5], [0.25]]),
         ("0\n2\n1\n", {}, [[0], [2], [1]]),
         ("0,5\n-0,25\n1\n", {}, [[0.5], [-0.25], [1]]),
@@ -75,15 +82,15 @@ def test_actions_in_random_forms(tmp_path):
         ("[0],[1]\n5,6\n7,8\n", {}, [[5, 6], [7, 8]]),
         ("frame,x,notes\nno,m,\n0,5,\n1,7,\n", {}, [[5], [7]]),
         ("Left hand\n\nkey\nup\ndown\n", {}, [["up"], ["down"]]),
-        ("start\nup\ndown\n", {"header": False}, [["start"], ["up"], ["down"]]),
+        ("start\nup\ndown\n", {"action_header": "no"}, [["start"], ["up"], ["down"]]),
         ("frame,key\n,up\n1,down\n2,up\n", {}, [["up"], ["down"], ["up"]]),
         ("frame,jump\n0,idle\n1,jump\n", {}, [["idle"], ["jump"]]),
-        ("x,note,y\n5,good,6\n7,bad,8\n", {"columns": ["Y", "0"]}, [[6, 5], [8, 7]]),
+        ("x,note,y\n5,good,6\n7,bad,8\n", {"action_columns": ["Y", "0"]}, [[6, 5], [8, 7]]),
     ],
 )
 def test_actions_of_three_frames(tmp_path, text, options, expected):
     (tmp_path / "a.csv").write_text(text)
-    assert load_actions(tmp_path / "a.csv", 3, **options).values.tolist() == expected
+    assert read_untimed(tmp_path / "a.csv", 3, **options) == expected
 
 
 @pytest.mark.parametrize(
@@ -109,7 +116,7 @@ def test_actions_of_three_frames(tmp_path, text, options, expected):
 def test_unclear_actions_are_refused(tmp_path, text, message):
     (tmp_path / "a.csv").write_text(text)
     with pytest.raises(UserError, match=rf"a\.csv.*{message}"):
-        load_actions(tmp_path / "a.csv", 4)
+        read_untimed(tmp_path / "a.csv", 4)
 
 
 def boxes_in(path: Path) -> dict[str, list]:

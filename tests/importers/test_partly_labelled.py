@@ -12,7 +12,7 @@ import shortcuts
 import tiny_runs
 import torch
 import tyro
-from import_inputs import ACTIONS, FRAMES, MASKS, T, export, new, run, write_demos, write_videos
+from import_inputs import ACTIONS, FRAMES, MASKS, T, export, new, run, with_tables, write_demos, write_videos
 from PIL import Image
 
 import export_latents
@@ -149,11 +149,9 @@ def test_a_run_exports_after_its_dataset_grew(tmp_path, capsys, no_figures):
     "flags", ["", "--stride 3 --reduce sum", "--clip-seconds 0.4", "--fps 5 --clip-seconds 0.6 --reduce last"]
 )
 def test_exported_actions_are_read_back(tmp_path, flags):
-    videos = write_videos(tmp_path / "in")
-    for take in range(2):
-        table = pd.DataFrame({"x": ACTIONS[:, 0] + take, "key": np.resize(["up", "down", "up", "left", "up"], T)})
-        table.to_csv(new(tmp_path / f"actions/take{take}.csv"), index=False)
-    first = run(tmp_path, "videos", videos, "--actions", tmp_path / "actions", *flags.split())
+    keys = np.resize(["up", "down", "up", "left", "up"], T)
+    _, videos, *actions = with_tables(tmp_path, *({"x": ACTIONS[:, 0] + take, "key": keys} for take in range(2)))
+    first = run(tmp_path, "videos", videos, *actions, *flags.split())
     export(tmp_path / "own", tmp_path / "exported")
     again = run(tmp_path, "videos", videos, "--actions", tmp_path / "exported", *flags.split(), name="again")
     assert [one.numbers for one in again] == [one.numbers for one in first]

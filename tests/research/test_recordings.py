@@ -33,14 +33,9 @@ def test_presses_and_releases(case, words):
     case("presses_and_releases")
     for path in Path("game-actions").iterdir():
         path.write_text(path.read_text().replace("press", words[0]).replace("release", words[1]))
+    if words[0] == "press":  # among other events
+        edit("game-actions/take0.csv", "1.0000,", "0.5,wheel,scroll\n1.0000,")
     with pytest.raises(UserError, match=r"take0\.csv: columns key and action log presses .* a column for each key"):
-        python(GAME)
-
-
-def test_presses_among_other_events(case):
-    case("presses_and_releases")
-    edit("game-actions/take0.csv", "1.0000,", "0.5,wheel,scroll\n1.0000,")
-    with pytest.raises(UserError, match=r"take0\.csv: columns key and action log presses"):
         python(GAME)
 
 
