@@ -266,18 +266,27 @@ class Entry:
         return self.is_camera or self.is_gray or (len(self.shape) == 3 and self.shape[2] > 4)
 
 
+def member_names(group: Any) -> list[str]:
+    """zarr's own listing opens all members at once, and prints tracebacks from the other tasks if one fails."""
+    if isinstance(group, dict | h5py.Group):
+        return sorted(group)
+    from zarr.core.sync import collect_aiterator  # only here: it is optional
+
+    names = collect_aiterator(group.store.list_dir(group.path))
+    return sorted(name for name in names if name[0] != "." and name not in ZARR_FILES)
+
+
 def list_arrays(path: Path, group: Any, prefix: str = "") -> dict[str, Entry]:
     """All arrays of a store by their keys. Those that do not open are listed as left out."""
     entries: dict[str, Entry] = {}
-    try:
-        names = sorted(group.keys()) if prefix.count("/") < MAX_DEPTH else []
-    except ValueError as error:  # zarr opens a group's arrays to list them
-        if "imagecodecs" in str(error):
-            raise missing_codec(path, "imagecodecs") from error
-        raise
-    for name in names:
+    for name in member_names(group) if prefix.count("/") < MAX_DEPTH else ():
         with skipping(path, prefix + name):
-            item = group[name]
+            try:
+                item = group[name]
+            except ValueError as error:
+                if "imagecodecs" in str(error):
+                    raise missing_codec(path, "imagecodecs") from error
+                raise
             if isinstance(item, h5py.Dataset) and lacks_filter(item):
                 raise missing_codec(path, "hdf5plugin")
             if hasattr(item, "keys"):

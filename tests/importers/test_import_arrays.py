@@ -1,6 +1,7 @@
 """import_data.py arrays: known and unknown layouts in HDF5, npz and zarr give the right frames and actions."""
 
 import contextlib
+import gc
 import importlib.util
 import json
 import os
@@ -163,17 +164,19 @@ def test_a_layout_that_only_some_files_bear_out_asks_for_the_shift(tmp_path):
     assert_complete(run(tmp_path, "arrays", tmp_path / "in", "--action-shift", 0)[1:], 2)
 
 
-def test_a_missing_compressor_is_named_by_its_package(tmp_path):
+def test_a_missing_compressor_is_named_by_its_package(tmp_path, caplog):
     if importlib.util.find_spec("hdf5plugin") or importlib.util.find_spec("imagecodecs"):
         pytest.skip("the compressors are installed")
     with h5py.File(tmp_path / "a.h5", "w") as file:
         file.create_dataset("rgb", FRAMES.shape, "u1", compression=32001, allow_unknown_filter=True)
     with pytest.raises(UserError, match=r"a\.h5 is compressed .* hdf5plugin"):
         run(tmp_path, "arrays", tmp_path / "a.h5")
-    header = write(tmp_path / "a.zarr", PUSH_T) / "data/img/.zarray"
-    header.write_text(json.dumps(json.loads(header.read_text()) | {"compressor": {"id": "imagecodecs_jpeg2k"}}))
+    for header in write(tmp_path / "a.zarr", PUSH_T).glob("data/*/.zarray"):
+        header.write_text(json.dumps(json.loads(header.read_text()) | {"compressor": {"id": "imagecodecs_jpeg2k"}}))
     with pytest.raises(UserError, match=r"a\.zarr is compressed .* imagecodecs"):
         run(tmp_path, "arrays", tmp_path / "a.zarr")
+    gc.collect()
+    assert not caplog.records  # such as the traceback of a task that was opening the other array
 
 
 def test_each_episode_gets_its_own_rows(tmp_path):
