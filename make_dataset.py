@@ -27,7 +27,7 @@ import gymnasium
 import numpy as np
 
 from common import advice
-from common.arguments import PRESETS, given_fields, validate_args, warn_of_unapplied_preset
+from common.arguments import DATA_PRESETS, given_fields, validate_args, warn_of_unapplied_preset
 from common.cli import (
     UserError,
     describe_changes,
@@ -39,16 +39,15 @@ from common.cli import (
     write_arrays,
 )
 from common.sim.distractors import DistractorConfig, check_clips, davis_clips
-from common.sim.envs import make_env
+from common.sim.envs import make_env, stack_rows
 from common.sim.experts import Expert, ExpertName, RandomPlay, load_expert
-from common.sim.rendering import describe_renderer, is_software
+from common.sim.rendering import Quality, describe_renderer, is_software
 from common.system import cpu_count
 from common.tasks import get_task, is_meta_world
 
 SPLITS = ("train", "test")
 TIMED_STEPS = 5
 MAX_SHARDS = 100_000  # of a split, since a shard's number has five digits
-DATA_PRESETS = (*PRESETS, "starter")
 NEVER_KEPT = ("env", "seed", "renders")  # a command that resumes a dataset must repeat these
 OMITTED_IF_OFF = ("action_noise", "noise_correlation", "pushes", "seed", "laptop", "starter")  # from meta.json
 SOFTWARE_QUALITY = {"dcs": "smooth", "dmw": "draft"}  # of --starter, if no GPU renders
@@ -96,7 +95,7 @@ class Args:
     """folder of the expert's files; None: the usual place"""
     renders: tuple[Literal["clean", "distractor"], ...] = ("clean", "distractor")
     """which renders to store"""
-    quality: Literal["full", "smooth", "fast", "draft"] = "full"
+    quality: Quality = "full"
     """fast: no shadows, reflections and multisampling; 7 (Meta-World) to 15 times as fast without a GPU.
     smooth: fast, but antialiased. draft: fast, with simplified meshes of Meta-World's robot, for 64 pixels"""
     image_size: int = 64
@@ -255,9 +254,9 @@ def make_player(args: Args, split: str) -> tuple[gymnasium.Env, Expert]:
         distractors=distractors,
         image_size=args.image_size,
         max_steps=args.episode_length,
+        pushes=args.pushes,
         at_most=True,  # `main` refuses a --num-videos of the user's that is not met
     )
-    env.pushes = args.pushes
     return env, load_expert(args.env, args.expert, args.expert_dir)
 
 
@@ -282,11 +281,7 @@ def play(
         rows.append(observation | {"action": action, "reward": np.float32(reward), "success": terminated})
         observation, ended = following, terminated or truncated
     rows.append(observation | {"action": np.full_like(action, np.nan), "reward": np.float32(0), "success": False})
-    arrays = {name: np.stack([row[name] for row in rows]) for name in rows[0]}
-    for name in arrays:
-        if name.endswith(("/mask", "/object")):
-            arrays[name] = np.packbits(arrays[name].reshape(len(rows), -1), axis=1)
-    return arrays | {"background": np.array([info.get("background", -1)])}
+    return stack_rows(rows) | {"background": np.array([info.get("background", -1)])}
 
 
 def make_shard(args: Args, split: str, path: Path, wanted: int) -> None:
@@ -409,7 +404,7 @@ def main(args: Args, given: Collection[str] = ()) -> None:
         args = with_begun_settings(args, chosen)
         require_same_flags(args)
     elif any(args.folder.glob("*/*.h5")):
-        raise UserError(f"{advice.no_dataset(args.folder, args.quick)}, or take another --data-dir")
+        raise UserError(f"{advice.no_dataset(args.folder)}, or take another --data-dir")
     elif not given:
         warn_of_unapplied_preset(args, defaults(args.env, args.quick, args.laptop))
     if args.noise_correlation and not args.action_noise:

@@ -67,7 +67,7 @@ class Simulator:
         self.position = np.array(LOOK_AT[task]) + DISTANCE[task] * ROTATION[:, 2]
         side = np.array(LOOK_AT[task]) + DISTANCE[task] * QUARTER_TURN @ ROTATION[:, 2]
         self.views = [(self.position, ROTATION), (side, QUARTER_TURN @ ROTATION)][:views]
-        self.offscreen = Offscreen({"scene": model}, self.env.data, self.camera, size=SIZE, fast=True, antialias=True)
+        self.offscreen = Offscreen({"scene": model}, self.env.data, self.camera, size=SIZE, quality="smooth")
 
     def render(self) -> np.ndarray:
         self.env._render_callback()  # moves the goal's marker

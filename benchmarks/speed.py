@@ -29,7 +29,7 @@ import numpy as np
 import torch
 
 from benchmarks.records import origin
-from common.arguments import parse_known_flags
+from common.arguments import parse_flags
 from common.cli import write_arrays, write_json
 from common.data import THREADS, Batch, Dataset, ahead
 from common.installation import ROOT
@@ -177,4 +177,4 @@ def main(args: Args, flags: list[str]) -> None:
 
 
 if __name__ == "__main__":
-    main(*parse_known_flags(Args, sys.argv[1:], __doc__))
+    main(*parse_flags(Args, sys.argv[1:], __doc__, return_unknown=True))

@@ -52,7 +52,7 @@ def has_old_data(folder: Path) -> bool:
     return any(folder.rglob("*.h5"))
 
 
-def no_dataset(folder: Path, quick: bool) -> str:
+def no_dataset(folder: Path) -> str:
     """The message for a folder without meta.json. UserError if it is empty and no task's."""
     if has_old_data(folder):
         convert = f"`{python_command('import_data.py', 'legacy', str(folder.parent))} --data-dir NEW`"
@@ -63,8 +63,11 @@ def no_dataset(folder: Path, quick: bool) -> str:
         raise UserError(
             f"{folder.absolute()} has no meta.json; if it is elsewhere, give --data-dir. {error}"
         ) from error
-    small = command("make_dataset.py", folder, "--quick" if quick else "--laptop", "--backgrounds", "synthetic")
-    ways = {"on a laptop": small, f"the paper's size, {gigabytes} GB": command("make_dataset.py", folder)}
+    ways = {
+        "for a trial": command("make_dataset.py", folder, "--quick", "--backgrounds", "synthetic"),
+        "on a laptop": command("make_dataset.py", folder, "--laptop"),
+        f"the paper's size, {gigabytes} GB": command("make_dataset.py", folder),
+    }
     if get_task(folder.name).expert_score:  # one of the paper's tasks
         authors = python_command("import_data.py", "authors", folder.name, "--data-dir", str(folder.parent))
         ways["the authors' data"] = authors

@@ -21,31 +21,26 @@ from common.limits import check_limits
 from common.system import end_on_interrupt
 
 PRESETS = ("quick", "laptop")
+DATA_PRESETS = (*PRESETS, "starter")  # the starter is the dataset of a run without a preset
 TRUTH = {"true": True, "1": True, "false": False, "0": False}
 GPU_IS_FULL = r"(CUDA|HIP)( error:)? out of memory|CU(BLAS|DNN)_STATUS_\w*ALLOC"  # in torch's messages
 
 
-def parse_flags(flags: Any, words: Sequence[str], description: str | None) -> Any:
+def parse_flags(flags: Any, words: Sequence[str], description: str | None, return_unknown: bool = False) -> Any:
     """The checked arguments of a script's command line. It also sets the process up as a command.
 
     flags: a dataclass, an instance of one that holds the defaults, or a union of dataclasses for subcommands.
+    return_unknown: return a pair of the arguments and the words that belong to none of the flags.
     """
-    return parse_known_flags(flags, words, description, allow_unknown=False)[0]
-
-
-def parse_known_flags(
-    flags: Any, words: Sequence[str], description: str | None, allow_unknown: bool = True
-) -> tuple[Any, list[str]]:
-    """As `parse_flags`, but it also returns the words that belong to none of the flags."""
     is_instance = dataclasses.is_dataclass(flags) and not isinstance(flags, type)
     kind = type(flags) if is_instance else flags
     words = with_switches(map(with_home, words), switches_of(kind))
-    options: dict[str, Any] = {"return_unknown_args": allow_unknown} | ({"default": flags} if is_instance else {})
+    options: dict[str, Any] = {"return_unknown_args": return_unknown} | ({"default": flags} if is_instance else {})
     parsed = tyro.cli(kind, args=words, description=description, **options)
-    args, unknown = parsed if allow_unknown else (parsed, [])
+    args = parsed[0] if return_unknown else parsed
     configure_process(args)
     validate_args(args)
-    return args, unknown
+    return parsed
 
 
 def validate_args(args: Any) -> None:

@@ -7,11 +7,11 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TypeVar
 
-from common.arguments import expand_home, given_fields, has_switch, parse_flags, value_of
+from common.arguments import DATA_PRESETS, expand_home, given_fields, has_switch, parse_flags, value_of
 from common.cli import UserError
 from common.device import choose_device, machine, memory_gib, uses_bfloat16
 from common.limits import check_name
-from common.missing_data import DATA_PRESETS, has_runs, is_custom_dataset, preset_of, resolve_data_dir
+from common.missing_data import has_runs, is_custom_dataset, preset_of, resolve_data_dir
 from common.run.flags import StageFlags, print_grouped_help
 from common.tasks import TASKS
 

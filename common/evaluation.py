@@ -182,6 +182,17 @@ def shares(
     }
 
 
+def probe_samples(
+    latents: Callable[[Dataset, np.ndarray], Tensor], splits: Iterable[Dataset], max_samples: int
+) -> list[Tensor]:
+    """What a linear probe reads: z and the true action of labelled transitions, for one split after the other."""
+    samples = []
+    for split in splits:
+        t = split.some(max_samples, labelled=True)
+        samples += [latents(split, t), torch.from_numpy(split.rows["action"][t])]
+    return samples
+
+
 def probe(
     encode: Callable[[Batch], Tensor],
     train_set: Dataset,
@@ -190,50 +201,39 @@ def probe(
     device: torch.device,
     *,
     most: int,
-    control: bool = True,
+    is_final: bool = True,
 ) -> dict[str, Any]:
     """`nmse` and `shares` of a model as it is now, if there are actions and masks, from `most` transitions a split.
 
-    control: for a final result; also `collapse`, and `nmse_without_future` of a z that saw nothing after time t.
+    is_final: also `collapse`, and `nmse_without_future` of a z that saw nothing after time t. Otherwise it is for a
+    learning curve, and of a wide z it reads only as many dimensions as its samples suffice for.
     """
+    width = None if is_final else max(most // MIN_SAMPLES_PER_DIMENSION, PAPER_LATENT_DIM)
+
+    def narrowed(batch: Batch) -> Tensor:
+        return encode(batch)[:, :width]
 
     def linear_probe(function: Callable[[Batch], Tensor]) -> dict[str, Any]:
         if not len(test_set.labelled_episodes):
             return not_measured("nmse", NO_LABELS)
-        pairs = []
-        for dataset in (train_set, test_set):
-            t = dataset.some(most, labelled=True)
-            pairs += [outputs(function, dataset, fields, t, device), torch.from_numpy(dataset.rows["action"][t])]
-        return nmse(*pairs, action_variance(train_set), is_final=control)
+        x, y, x_test, y_test = probe_samples(
+            lambda split, t: outputs(function, split, fields, t, device), (train_set, test_set), most
+        )
+        return nmse(x, y, x_test, y_test, action_variance(train_set), is_final)
 
     found: dict[str, Any] = {}
     if "action" in train_set.rows:
-        found |= linear_probe(encode)
-        if control:
+        found |= linear_probe(narrowed)
+        if is_final:
             blind = linear_probe(lambda batch: encode(without_future(batch)))
             found["nmse_without_future"] = blind["nmse"]
             if blind["nmse"] is None:
                 found |= not_measured("nmse_without_future", blind["nmse_reason"])
     if test_set.has_masks:
-        found |= shares(encode, test_set, fields, device, pairs=min(most // 10, 1000))
-    if control:
+        found |= shares(narrowed, test_set, fields, device, pairs=min(most // 10, 1000))
+    if is_final:
         found |= collapse(outputs(encode, train_set, fields, train_set.some(min(most, 128)), device))
     return found
-
-
-def interim_probe(
-    encode: Callable[[Batch], Tensor],
-    train_set: Dataset,
-    test_set: Dataset,
-    fields: Iterable[str],
-    device: torch.device,
-    max_samples: int,
-) -> dict[str, Any]:
-    """`probe` for a learning curve. Of a wide z it reads only as many dimensions as its samples suffice for."""
-    width = max(max_samples // MIN_SAMPLES_PER_DIMENSION, PAPER_LATENT_DIM)
-    return probe(
-        lambda batch: encode(batch)[:, :width], train_set, test_set, fields, device, most=max_samples, control=False
-    )
 
 
 def env_maker(test_set: Dataset, args: Any) -> Callable[[], gymnasium.Env]:
@@ -244,7 +244,7 @@ def env_maker(test_set: Dataset, args: Any) -> Callable[[], gymnasium.Env]:
 
 def check(train_set: Dataset, test_set: Dataset, args: Any, needs_labels: bool = True) -> None:
     """Tries before training what its end needs: labels, clips and OpenGL. UserError if something is not there."""
-    if getattr(args, "capture_video", False) and test_set.render == "video":
+    if args.capture_video and test_set.render == "video":
         raise UserError(f"--capture-video: {test_set.folder.parent} holds recordings, and has no simulator to roll out")
     if args.stages == "all" and "action" in train_set.rows:
         if needs_labels:

@@ -146,6 +146,8 @@ def check_limits(args: Any) -> None:
     """UserError for the first number or name in a dataclass that is out of bounds. A flag's default never is."""
     ranges, names = limits_of(args)
     for field in dataclasses.fields(args):
+        if "Suppress" in str(field.type):  # it is no flag: the script sets it
+            continue
         flag, given = f"--{field.name.replace('_', '-')}", getattr(args, field.name)
         is_whole = "float" not in str(field.type)
         for value in given if isinstance(given, list | tuple) else [given]:

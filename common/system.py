@@ -1,4 +1,4 @@
-"""Cores, limits and the end of processes. Calls that only Linux has fall back for other Unix systems."""
+"""Cores, limits and the end of processes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Any
 
 CPU_INFO = Path("/proc/cpuinfo")
-PR_SET_PDEATHSIG = 1
 M_TRIM_THRESHOLD, M_MMAP_MAX = -1, -4
 
 
@@ -63,11 +62,7 @@ def call_in_worker(function: Callable[[], Any], parent_pid: int) -> Any:
 def end_with_parent() -> None:
     """In a worker: ends it on Ctrl-C, and with its parent, after whose SIGKILL it would wait for ever."""
     end_on_interrupt()
-    libc = ctypes.CDLL(None)
-    if hasattr(libc, "prctl"):
-        libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-    else:
-        threading.Thread(target=watch_parent, daemon=True).start()
+    threading.Thread(target=watch_parent, daemon=True).start()
 
 
 def watch_parent() -> None:

@@ -18,12 +18,13 @@ import torch
 from tqdm import tqdm
 
 from common.advice import mask_kind
-from common.cli import write_arrays, write_json
-from common.data import Dataset
+from common.cli import UserError, read_json, write_arrays, write_json
+from common.data import Dataset, stored_name
 from common.tasks import is_meta_world
 from lamtools.segmentation import labelling, prompts
 from lamtools.segmentation.student import load_student
 from lamtools.segmentation.weights import load_predictor
+from trained.loading import dataset_meta
 
 NOW = 2  # the place of frame t in a branch
 SPAN = 4
@@ -63,12 +64,10 @@ def play_branches(env: Any, rng: np.random.Generator) -> Iterator[list[dict[str,
 
 
 def write_shard(path: Path, branches: Iterator[list[dict[str, np.ndarray]]]) -> None:
+    from common.sim.envs import stack_rows  # only here: it imports the simulators
+
     rows = [row for branch in branches for row in branch]
-    arrays = {name: np.stack([row[name] for row in rows]) for name in rows[0]}
-    for name in arrays:
-        if name.endswith(("/mask", "/object")):
-            arrays[name] = np.packbits(arrays[name].reshape(len(rows), -1), axis=1)
-    write_arrays(path, arrays | {"episode_start": np.arange(0, len(rows) + 1, NOW + 1 + SPAN)})
+    write_arrays(path, stack_rows(rows) | {"episode_start": np.arange(0, len(rows) + 1, NOW + 1 + SPAN)})
 
 
 def render_branches(parent: Path, meta: dict[str, Any], render: str, clips_dir: Path | None, count: int) -> Path:
@@ -120,3 +119,40 @@ def first_boxes(branches: Dataset) -> np.ndarray:
     """SAM's prompts (N, 4). Branches begin in any pose, so each gets the box around the simulator's first mask."""
     boxes = prompts.with_margin(np.concatenate(prompts.first_boxes(branches, [branches.render])), branches.image_size)
     return np.where(np.isnan(boxes), prompts.usual_box(branches, [branches.render]), boxes)
+
+
+def find_segmenter(meta: dict[str, Any], dataset: Path, render: str, name: str, run: Path | None) -> Path:
+    """The file of the segmenter that distilled the masks of a name. UserError if new frames cannot get such masks."""
+    remedy = "--branch-masks gt takes the simulator's" if run else "the counterfactual probe needs other masks"
+    recipe = meta.get(f"{name} masks", {})
+    if not (recipe.get("distilled") or "resolution" in recipe):
+        raise UserError(f"{run or dataset} has no {name} masks that can be made for new frames; {remedy}")
+    if run and (copy := run / f"{name}.{render}.pt").exists():
+        return copy
+    stored = stored_name(dataset, name, render)
+    segmenter = dataset / f"{stored}.{render}.pt"
+    if mask_kind(recipe) == "distilled" and (not segmenter.exists() or read_json(dataset / f"{stored}.json") != recipe):
+        raise UserError(f"{segmenter}, which made the {name} masks, is missing or was replaced; {remedy}")
+    return segmenter
+
+
+def make_branches(
+    test_set: Dataset,
+    source: str,
+    count: int,
+    clips_dir: Path | None,
+    device: torch.device,
+    parent: Path | None = None,
+    run: Path | None = None,
+) -> list[Dataset]:
+    """Both splits of a dataset's branches, with masks as `source` names them. What is missing is made first.
+
+    parent: the folder that keeps them; None: that of the datasets. run: the one whose masks are meant.
+    """
+    dataset, render, names = test_set.folder.parent, test_set.render, source.split("+")
+    meta = dataset_meta(run) if run else test_set.meta
+    simulated = ["gt", "object"] if is_meta_world(meta["env"]) else ["gt"]
+    files = {name: find_segmenter(meta, dataset, render, name, run) for name in names if name not in simulated}
+    folder = render_branches(parent or dataset.parent, test_set.meta, render, clips_dir, count)
+    made = {name: segment_branches(folder, render, meta[f"{name} masks"], file, device) for name, file in files.items()}
+    return [*open_branches(folder, render, "+".join(made.get(name, name) for name in names)).values()]

@@ -145,10 +145,7 @@ def main(args: Args, branch_count: int = 2000) -> None:
     if min(10 * args.probe_size, len(splits[0].transitions)) < PAPER_LATENT_DIM:
         raise UserError(f"{dataset}: the control needs {PAPER_LATENT_DIM} transitions; raise --probe-size or add data")
 
-    recipes = probes.mask_recipes(splits[0].meta, dataset, render, args.mask_source)
-    branched = probes.make_branches(
-        args.data_dir, splits[1], args.mask_source, recipes, branch_count, args.clips_dir, device
-    )
+    branched = branches.make_branches(splits[1], args.mask_source, branch_count, args.clips_dir, device)
     encode: probes.Encode
     if args.features == "mask-motion":
         encode, offset = mask_motion, branches.SPAN

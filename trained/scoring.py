@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import zipfile
+import zlib
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import replace
@@ -14,16 +15,17 @@ import torch
 from torch import Tensor
 
 from common import evaluation
-from common.arguments import expand_home, validate_args
+from common.arguments import PRESETS, expand_home, validate_args
 from common.cli import UserError, keep_settings, read_json, write_json
 from common.data import NO_LABELS, Batch, Dataset
 from common.device import choose_device
 from common.installation import SCRIPTS, import_file
-from common.limits import check_name
+from common.limits import COUNT_OR_ZERO, TRAINING_RANGES, check_name, check_number
 from common.masks import unpack_masks
 from common.run import format_metrics, origin, without_nan
 from common.run.settings import difference
 from trained import probes
+from trained.branches import make_branches
 
 FLAGS = ("quick", "laptop", "variant", "probe_size", "eval_episodes", "eval_steps", "eval_envs", "clips_dir")
 RECORDED = ("env", "seed", "distractors", "mask_source", "quick", "laptop", "probe_size", "eval_episodes", "eval_steps")
@@ -61,7 +63,10 @@ class Scorer:
         )
         self.train_set.offset = self.test_set.offset = dataset.offset
 
-        presets = [bool(flags.get(preset, dataset.meta.get(preset))) for preset in ("quick", "laptop")]
+        chosen = flags if any(map(flags.get, PRESETS)) else dataset.meta | flags
+        presets = [bool(chosen.get(preset)) for preset in PRESETS]
+        if all(presets):
+            raise UserError("quick and laptop are two presets; give one of them")
         default = import_file(SCRIPTS["masklam"]).defaults(dataset.env, *presets)
         flags |= {"distractors": dataset.render != "clean", "mask_source": dataset.mask_source}
         self.args = replace(default, seed=seed, data_dir=data_dir, **flags)
@@ -108,17 +113,12 @@ class Scorer:
         """Scoring seeds torch. The caller may train on afterwards, and must not draw the same numbers again."""
         return torch.random.fork_rng([self.device] if self.device.type == "cuda" else [])
 
-    def make_branches(self, count: int) -> list[Dataset]:
-        masks = self.dataset.mask_source if "masks" in self.fields else "gt"
-        recipes = probes.mask_recipes(self.test_set.meta, self.test_set.folder.parent, self.test_set.render, masks)
-        data_dir, clips_dir = self.args.data_dir, self.args.clips_dir
-        return probes.make_branches(data_dir, self.test_set, masks, recipes, count, clips_dir, self.device)
-
     def score_latents(self, encode: Callable[[Batch], Any], branches: int = 2000) -> dict[str, Any]:
         """The linear probe and its controls. encode: a batch without its actions to the latent actions (B, d_z).
 
         branches: the samples of the counterfactual probe; 0 skips it, and recordings have none.
         """
+        check_number("branches", branches, COUNT_OR_ZERO, is_whole=True)
 
         def encode_stored(stored: Batch) -> Tensor:
             batch = {name: stored[name] for name in self.fields}
@@ -132,7 +132,10 @@ class Scorer:
             return z
 
         with self.own_random_state():
-            branched = self.make_branches(branches) if branches and self.dataset.render != "video" else None
+            branched = None
+            if branches and self.dataset.render != "video":
+                masks = self.dataset.mask_source if "masks" in self.fields else "gt"
+                branched = make_branches(self.test_set, masks, branches, self.args.clips_dir, self.device)
             splits = self.train_set, self.test_set
             metrics = evaluation.probe(encode_stored, *splits, self.fields, self.device, most=10 * self.args.probe_size)
             if branched:
@@ -144,13 +147,13 @@ class Scorer:
         """The linear probe of the latent actions in a folder's train.npz and test.npz, as export_latents.py writes."""
         if not len(self.test_set.labelled_episodes):
             raise UserError(f"{self.test_set.folder} cannot score latent actions: {NO_LABELS}")
-        pairs = []
-        for split in (self.train_set, self.test_set):
-            z = read_latents(Path(folder, f"{split.split}.npz"), split)
-            t = split.some(10 * self.args.probe_size, labelled=True)
-            probed = z[np.searchsorted(split.transitions, t)].astype(np.float64)
-            pairs += [torch.from_numpy(probed), torch.from_numpy(split.rows["action"][t])]
-        x, y, x_test, y_test = pairs
+
+        def latents(split: Dataset, t: np.ndarray) -> Tensor:
+            z = read_latents(Path(expand_home(folder), f"{split.split}.npz"), split)
+            return torch.from_numpy(z[np.searchsorted(split.transitions, t)].astype(np.float64))
+
+        splits = self.train_set, self.test_set
+        x, y, x_test, y_test = evaluation.probe_samples(latents, splits, 10 * self.args.probe_size)
         if x.shape[1] != x_test.shape[1]:
             raise UserError(f"{folder}: z has {x.shape[1]} dimensions in train.npz, but {x_test.shape[1]} in test.npz")
         metrics = evaluation.nmse(x, y, x_test, y_test, evaluation.action_variance(self.train_set))
@@ -164,8 +167,8 @@ class Scorer:
         num_labels: how many true actions the policy was trained with.
         reset: for a policy with a state; it is called before each B episodes, which begin together.
         """
-        if history < 1 or num_labels < 0:
-            raise UserError(f"history={history}, num_labels={num_labels}: they must be at least 1 and 0")
+        check_number("history", history, TRAINING_RANGES["history"], is_whole=True)
+        check_number("num_labels", num_labels, COUNT_OR_ZERO, is_whole=True)
         if self.dataset.render != "video":
             evaluation.check_rollouts(self.test_set, self.args)
         elif reset:
@@ -194,7 +197,7 @@ def read_latents(path: Path, dataset: Dataset) -> np.ndarray:
             if missing := {"z", *expected} - {*file}:
                 raise UserError(f"{path} lacks {' and '.join(sorted(missing))}; it needs z, episode and frame")
             arrays = {name: np.asarray(file[name]) for name in ("z", *expected, "action") if name in file}
-    except (OSError, ValueError, zipfile.BadZipFile) as error:
+    except (OSError, ValueError, EOFError, zipfile.BadZipFile, zlib.error) as error:
         raise UserError(f"{path} does not open as an npz file ({error})") from error
     z = arrays["z"]
     if z.ndim != 2 or not z.shape[1] or z.dtype.kind not in "fiub":

@@ -34,18 +34,13 @@ FACE_SCALE = 2.5  # the camera (45 degrees) sees 0.41 of a skybox face's width, 
 
 @dataclass(frozen=True)
 class DistractorConfig:
-    """What moves besides the agent. Camera and colour distractors exist on the Control Suite only."""
+    """What moves besides the agent. All fields but `fit` are flags of make_dataset.py, which describes them."""
 
     backgrounds: str = "davis"
-    """davis, synthetic, or a folder of clips (videos, or folders of images)"""
     davis_dir: Path = Path("data/DAVIS")
-    """DAVIS 2017 at 480p as published; downloaded if it is missing"""
     num_videos: int | None = None
-    """clips, the first ones of the split in sorted order; 0: all; None: 4 on the Control Suite, all on Meta-World"""
     camera_scale: float = 0.1
-    """difficulty of the camera walk, 0 switches it off"""
     color_scale: float = 0.1
-    """difficulty of the colour walk, 0 switches it off"""
     fit: Literal["crop", "squash"] = "crop"
     """crop shows the middle of a clip; squash shows it as the authors' data do: stretched, and mirrored on a skybox"""
 

@@ -12,7 +12,7 @@ import importlib
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 
 import gymnasium
 import numpy as np
@@ -28,7 +28,7 @@ from common.sim.distractors import (
     check_clips,
     load_clips,
 )
-from common.sim.rendering import MASK, Offscreen, describe_renderer, import_simulator, mujoco
+from common.sim.rendering import MASK, Offscreen, Quality, describe_renderer, import_simulator, mujoco
 from common.tasks import Task, get_task
 
 FACE_MARGIN = 0.1  # around the view, for the filtering of texels at the edges of the skybox
@@ -37,49 +37,10 @@ PUSH_PROBABILITY = 0.02  # of each step
 ROBOT = "base"  # Meta-World's body at the root of the robot
 
 
-def make_env(
-    env: str,
-    *,
-    split: Literal["train", "test"] = "train",
-    renders: tuple[Literal["clean", "distractor"], ...] = ("clean", "distractor"),
-    masks: bool = True,
-    quality: Literal["full", "smooth", "fast", "draft"] = "full",
-    distractors: DistractorConfig = DistractorConfig(),  # noqa: B008, it is frozen
-    image_size: int | None = None,
-    max_steps: int | None = None,
-    listed: tuple[str, ...] = (),
-    at_most: bool = False,
-) -> DistractingEnv:
-    """An environment whose observation is a dict; `renders=()` is physics only and needs no OpenGL.
-
-    Observation: `state` float32 (S,); for each render r `r/observation` uint8 (H, W, 3) and, with `masks`, `r/mask`
-    bool (H, W), true on the agent. Actions are clipped to [-1, 1]. `truncated` is true after `max_steps` steps, by
-    default the task's. On Meta-World `terminated` is true on success, and `info["success"]` tells it after every step;
-    `r/object` beside `r/mask` is true on what can be moved and is not the robot.
-
-    `reset(seed=...)` fixes the physics and every distractor, whatever ran before in the same object. If there is a
-    distractor render, its `info` has the number of the clip among the environment's `clips` as `background`.
-
-    `quality="fast"` renders without shadows, reflections and multisampling and with coarser capsules and floors.
-    `"smooth"` is that with antialiasing; `"draft"` also simplifies the meshes of Meta-World's robot. None of them
-    changes the physics.
-    OpenGL starts at the first reset, so that a parent process can make the environment only to ask for its spaces.
-    `listed` and `at_most` are those of `load_clips`.
-    """
+def make_env(env: str, **options: Any) -> DistractingEnv:
+    """The environment of a task. options: the fields of `DistractingEnv`."""
     task = get_task(env)
-    size = image_size or task.image_size
-    return (DCSEnv if task.suite == "dcs" else DMWEnv)(
-        task=task,
-        max_steps=max_steps or task.max_steps,
-        renders=renders,
-        masks=masks,
-        size=size,
-        fast=quality != "full",
-        antialias=quality == "smooth",
-        draft=quality == "draft",
-        distractors=distractors,
-        clips=load_clips(distractors, task, split, size, listed, at_most) if "distractor" in renders else [],
-    )
+    return (DCSEnv if task.suite == "dcs" else DMWEnv)(task, **options)
 
 
 def make_test_env(
@@ -127,9 +88,27 @@ def try_env(make: Callable[[], DistractingEnv]) -> str:
         return describe_renderer()
 
 
+def stack_rows(rows: list[dict[str, Any]]) -> dict[str, np.ndarray]:
+    """The arrays of a shard from a row for each frame, such as its observation and action. Masks get bit-packed."""
+    arrays = {name: np.stack([row[name] for row in rows]) for name in rows[0]}
+    for name in arrays:
+        if name.endswith(("/mask", "/object")):
+            arrays[name] = np.packbits(arrays[name].reshape(len(rows), -1), axis=1)
+    return arrays
+
+
 @dataclass(eq=False, repr=False)
 class DistractingEnv(gymnasium.Env):
-    """What both suites share: spaces, seeds, and the OpenGL context that the first reset starts. Use `make_env`.
+    """An environment whose observation is a dict; `renders=()` is physics only and needs no OpenGL. Use `make_env`.
+
+    Observation: `state` float32 (S,); for each render r `r/observation` uint8 (H, W, 3) and, with `masks`, `r/mask`
+    bool (H, W), true on the agent. Actions are clipped to [-1, 1]. `truncated` is true after `max_steps` steps. On
+    Meta-World `terminated` is true on success, and `info["success"]` tells it after every step; `r/object` beside
+    `r/mask` is true on what can be moved and is not the robot.
+
+    `reset(seed=...)` fixes the physics and every distractor, whatever ran before in the same object. If there is a
+    distractor render, its `info` has the number of the clip among the environment's `clips` as `background`.
+    OpenGL starts at the first reset, so that a parent process can make the environment only to ask for its spaces.
 
     A suite adds MuJoCo's `model` and `data`, to be read only; `_agent_bodies`, bool (bodies,); `_reset_physics(seed) ->
     state`; `_step_physics(action) -> (state, reward, terminated, info)`; `_models()` that `Offscreen` draws; and
@@ -137,20 +116,25 @@ class DistractingEnv(gymnasium.Env):
     """
 
     task: Task
-    max_steps: int
-    renders: tuple[str, ...]
-    masks: bool
-    size: int  # height and width of a frame in pixels
-    fast: bool
-    distractors: DistractorConfig
-    clips: list[Clip]
-    draft: bool = field(default=False, kw_only=True)
-    antialias: bool = field(default=False, kw_only=True)
+    split: str = "train"  # whose clips are shown
+    renders: tuple[str, ...] = ("clean", "distractor")
+    masks: bool = True
+    quality: Quality = "full"  # it never changes the physics
+    distractors: DistractorConfig = field(default_factory=DistractorConfig)
+    image_size: int | None = None  # None: the task's
+    max_steps: int | None = None  # None: the task's
+    listed: tuple[str, ...] = ()  # see `load_clips`
+    at_most: bool = False  # see `load_clips`
     # Control Suite: the standard deviation, in rad/s, of random changes of the rate at which the body pitches.
-    pushes: float = field(default=0.0, kw_only=True)
+    pushes: float = 0.0
 
     def __post_init__(self):
+        self.size = self.image_size or self.task.image_size
+        self.max_steps = self.max_steps or self.task.max_steps
         self._distracting = "distractor" in self.renders
+        self.clips: list[Clip] = []
+        if self._distracting:
+            self.clips = load_clips(self.distractors, self.task, self.split, self.size, self.listed, self.at_most)
         self._offscreen: Offscreen | None = None
         self._moving: list[Any] = []  # what has to `step` with the physics
         self._steps = 0
@@ -176,16 +160,15 @@ class DistractingEnv(gymnasium.Env):
         self._steps = 0
         if self.renders and self._offscreen is None:
             camera_id = self.model.camera(self.task.camera).id
-            simplify = self._agent_bodies if self.draft else None
+            is_draft = self.quality == "draft"
             self._offscreen = Offscreen(
                 self._models(),
                 self.data,
                 camera_id,
                 size=self.size,
-                fast=self.fast,
-                simplify=simplify,
-                antialias=self.antialias,
-                keep_backdrop=self.draft and self.task.suite == "dmw",
+                quality=self.quality,
+                simplify=self._agent_bodies if is_draft else None,
+                keep_backdrop=is_draft and self.task.suite == "dmw",
             )
         info: dict[str, Any] = {}
         if self._distracting:

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import sys
-from pathlib import Path
 from typing import Any, Literal, get_args
 
 import gymnasium
 import numpy as np
 
+from common.arguments import expand_home, validate_args
 from common.cli import UserError
+from common.limits import FRAME_SIZE, check_number
 from common.sim.distractors import DistractorConfig
 from common.sim.envs import make_env
-
-Quality = Literal["full", "smooth", "fast", "draft"]
+from common.sim.rendering import Quality
 
 
 class PixelEnv(gymnasium.Env[np.ndarray, np.ndarray]):
@@ -21,7 +21,7 @@ class PixelEnv(gymnasium.Env[np.ndarray, np.ndarray]):
 
     distractors: False gives the clean render.
     split: whose background clips are shown.
-    options: the fields of `DistractorConfig`, such as backgrounds, num_videos, camera_scale and color_scale.
+    options: the other fields of `DistractorConfig`, such as num_videos, camera_scale and color_scale.
     """
 
     metadata = {"render_modes": ["rgb_array"], "render_fps": 30}  # noqa: RUF012, Gymnasium declares it
@@ -36,23 +36,26 @@ class PixelEnv(gymnasium.Env[np.ndarray, np.ndarray]):
         quality: Quality = "full",
         image_size: int | None = None,
         render_mode: str | None = None,
+        backgrounds: str = "davis",
         **options: Any,
     ) -> None:
         if split not in ("train", "test"):
             raise UserError(f"split={split!r}: take 'train' or 'test'")
         if quality not in get_args(Quality):
             raise UserError(f"quality={quality!r}: take one of {', '.join(get_args(Quality))}")
-        if "davis_dir" in options:
-            options["davis_dir"] = Path(options["davis_dir"])
+        if image_size is not None:
+            check_number("image_size", image_size, FRAME_SIZE, is_whole=True)
+        config = DistractorConfig(expand_home(backgrounds), **options)
+        validate_args(config)
         self.render_mode = render_mode
-        self.render_name: Literal["clean", "distractor"] = "distractor" if distractors else "clean"
+        self.render_name = "distractor" if distractors else "clean"
         self.simulator = make_env(
             task,
             split=split,
             renders=(self.render_name,),
             masks=masks,
             quality=quality,
-            distractors=DistractorConfig(**options),
+            distractors=config,
             image_size=image_size,
             max_steps=sys.maxsize,  # Gymnasium's TimeLimit ends the episode
         )

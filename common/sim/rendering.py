@@ -12,7 +12,7 @@ import re
 import sys
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, Literal
 from unittest import mock
 
 import numpy as np
@@ -23,6 +23,9 @@ from common.installation import require_extra
 from common.preflight import opengl_backend
 from common.sim.meshes import simplify_meshes
 
+# fast: no shadows, reflections and multisampling, and coarser capsules and floors. smooth: fast, but colors are drawn
+# at twice the size and averaged, since in software multisampling smooths no edge. draft: fast, with simplified meshes.
+Quality = Literal["full", "smooth", "fast", "draft"]
 FLOOR_CELL = 4.0  # m; size of the floor's polygons in masks and in the fast quality
 COARSE_SHAPES = (16, 8)  # slices and stacks of spheres, capsules and cylinders in the fast quality
 MAX_GEOMS = 1000  # geometric objects that a scene holds
@@ -111,22 +114,20 @@ class Offscreen:
         camera: int,
         *,
         size: int,
-        fast: bool,
+        quality: Quality,
         simplify: np.ndarray | None = None,
-        antialias: bool = False,
         keep_backdrop: bool = False,
     ) -> None:
-        """`data`: of the physics; `size`: height and width in pixels; `fast`: see `common.sim.envs.make_env`.
+        """`data`: of the physics; `size`: height and width in pixels.
 
         `simplify`: bool (bodies,), those whose meshes are drawn with fewer triangles.
-        `antialias`: draw colors at twice the size, and average. In software, multisampling smooths no edge.
-        `keep_backdrop`: draw what stands still only once. Needs `fast`, and a fixed camera, light and sky.
+        `keep_backdrop`: draw what stands still only once. Needs no shadows, and a fixed camera, light and sky.
         """
         self._backdrops: dict[str, tuple[bytes, np.ndarray, np.ndarray]] | None = {} if keep_backdrop else None
         self._simplify = simplify
-        self.models, self._data, self._fast = models, data, fast
+        self.models, self._data, self._fast = models, data, quality != "full"
         self._size = size
-        sizes = {name: 2 * size if antialias and name != MASK else size for name in models}
+        sizes = {name: 2 * size if quality == "smooth" and name != MASK else size for name in models}
         self._pixels = {name: np.empty((side, side, 3), np.uint8) for name, side in sizes.items()}
         self._view = mujoco.MjvCamera()
         self._view.type, self._view.fixedcamid = mujoco.mjtCamera.mjCAMERA_FIXED, camera

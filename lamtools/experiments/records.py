@@ -13,7 +13,7 @@ from common.cli import UserError, atomic_path, describe_changes, read_json
 from common.installation import ROOT, SCRIPTS
 from common.run import read_metrics
 from common.run.code import WITH_NETWORKS, changed_files, code_of, flags_of, parse
-from trained.outputs import output_folder
+from trained.loading import output_folder
 
 Line = dict[str, Any]
 RESULTS = Path(__file__).with_name("results")

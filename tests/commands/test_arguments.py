@@ -1,6 +1,5 @@
 """A run does what a sweep or a notebook tells it, or ends in one line."""
 
-import dataclasses
 import os
 import re
 import resource
@@ -12,27 +11,14 @@ import numpy as np
 import pytest
 import yaml
 from checkout import ROOT
-from research import FAST, TINY, python, result
+from research import FAST, TINY, parsed, python, result
 
 import export_latents
 import make_dataset
 import masklam
-from common import arguments
 from common.cli import UserError, write_arrays
 
 pytestmark = pytest.mark.slow
-
-
-def parsed(command, monkeypatch):
-    """The arguments with which a script would run."""
-
-    def stop(args):
-        raise StopIteration(args)
-
-    with monkeypatch.context() as patch, pytest.raises(StopIteration) as stopped:
-        patch.setattr(arguments, "configure_process", stop)
-        python(command)
-    return stopped.value.value
 
 
 @pytest.mark.parametrize(
@@ -41,19 +27,16 @@ def parsed(command, monkeypatch):
         ("masklam.py", "--loss_mask=False --laptop=True --quick=False", "--no-loss-mask --laptop"),
         ("masklam.py", "--loss-mask false --quick True --variant=False", "--no-loss-mask --quick --variant False"),
         ("lapo.py", "--laptop --laptop=0", "--no-laptop"),
-        ("baselines/idm.py", "--laptop=true --crop=false", "--laptop --no-crop"),
         ("keypoint_policy.py", "--actions=true --align=False", "--actions true --no-align"),
-        ("make_dataset.py", "--laptop=True", "--laptop"),
         ("make_masks.py", "--distill=True", "--distill"),
         ("import_data.py videos a --name b", "--add=True", "--add"),
-        ("evaluate.py run", "--capture_video=True", "--capture-video"),
     ],
 )
-def test_both_spellings_of_a_switch(script, spelled, plain, monkeypatch):
-    assert vars(parsed(f"{script} {spelled}", monkeypatch)) == vars(parsed(f"{script} {plain}", monkeypatch))
+def test_both_spellings_of_a_switch(script, spelled, plain):
+    assert vars(parsed(f"{script} {spelled}")) == vars(parsed(f"{script} {plain}"))
 
 
-def test_the_manuals_sweep(monkeypatch):
+def test_the_manuals_sweep():
     from wandb.sdk.launch.sweeps.utils import create_sweep_command_args
 
     sweep = yaml.safe_load(re.search(r"```yaml\n(.*?)```", (ROOT / "docs/runs.md").read_text(), re.DOTALL)[1])
@@ -61,7 +44,7 @@ def test_the_manuals_sweep(monkeypatch):
         point = {name: each.get("values", [each.get("value")])[index] for name, each in sweep["parameters"].items()}
         macros = create_sweep_command_args({"args": {name: {"value": value} for name, value in point.items()}})
         words = [word for part in sweep["command"][3:] for word in macros.get(part.strip("${}"), [part])]
-        args = parsed(" ".join([sweep["program"], *words]), monkeypatch)
+        args = parsed(" ".join([sweep["program"], *words]))
         assert vars(args) == vars(masklam.defaults(args.env, False, True)) | point | {"track": True}
 
 
@@ -70,33 +53,14 @@ def process(*words, **variables):
     return subprocess.run([sys.executable, *words], env=environment, capture_output=True, text=True)
 
 
-def test_sweep_of_a_switch(case, tmp_path):
-    case("sweep_of_a_switch")
-    sweep = {"MODE": "offline", "SWEEP_ID": "abc", "RUN_ID": "r1", "SWEEP_PARAM_PATH": "point.yaml"}
-    sweep |= {"ERROR_REPORTING": "false"} | {f"{name}_DIR": str(tmp_path) for name in ("CACHE", "CONFIG", "DATA")}
-    variables = {f"WANDB_{name}": value for name, value in sweep.items()}
-    words = f"-m masklam {FAST} --track --variant a".split()
-    assert "the sweep sets loss_mask to False, but the run has True" in process(*words, **variables).stderr
-    assert process(*words, "--loss_mask=False", **variables).returncode == 0
-    assert result("a")["args"]["loss_mask"] is False
-
-
-def test_a_preset_in_the_constructor_runs_with_a_warning(case, capsys):
+def test_a_program_may_give_paths_as_strings_and_is_warned_of_a_preset_that_it_only_names(case, capsys):
     case("notebook")
     short = {"stages": "lam", "lam_updates": 1, "batch_size": 2, "probe_size": 2, "variant": "a"}
-    masklam.main(masklam.Args(env="d", quick=True, **short))
+    masklam.main(masklam.Args(env="d", quick=True, data_dir="data", runs_dir="runs", **short))
     assert "warning: Args(quick=True) does not apply the preset" in capsys.readouterr().out
     assert "trained" in result("a") and result("a")["args"]["idm_scale"] == masklam.Args.idm_scale
     make_dataset.main(make_dataset.Args(laptop=True, check=True))
-    assert "defaults('cheetah-run', quick=False, laptop=True)" in capsys.readouterr().out
-
-
-def test_paths_may_be_strings(case):
-    case("notebook")
-    short = {"stages": "lam", "lam_updates": 1, "encoder": "patch", "variant": "a"}
-    masklam.main(dataclasses.replace(masklam.defaults("d", True), data_dir="data", runs_dir="runs", **short))
-    export_latents.main(export_latents.Args("runs/masklam/d/a/seed1", data_dir="data"))
-    assert np.load("runs/masklam/d/a/seed1/latents/d/test.npz")["z"].shape == (49, 128)
+    assert "does not apply the preset" in capsys.readouterr().out
 
 
 def test_an_interrupt_after_a_run_leaves_ipython_alive(case, tmp_path):
@@ -105,14 +69,6 @@ def test_an_interrupt_after_a_run_leaves_ipython_alive(case, tmp_path):
     cells += ["try: signal.raise_signal(2)", "except KeyboardInterrupt: print('still' + ' here')"]
     assert "still here" in process("-m", "IPython", "-c", "\n".join(cells), IPYTHONDIR=str(tmp_path)).stdout
     assert "trained" in result("a", "mine")
-
-
-@pytest.mark.parametrize("dimensions", [1, 2])
-def test_two_latent_dimensions(case, dimensions):
-    case("first_day")
-    python(f"masklam.py {FAST} --latent-dim {dimensions} --variant a")
-    python("export_latents.py runs/masklam/d/a/seed1")
-    assert np.load("runs/masklam/d/a/seed1/latents/d/test.npz")["z"].shape == (49, dimensions)
 
 
 def test_batch_of_one(case):
@@ -143,14 +99,16 @@ def test_a_shard_does_not_fit(tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-def test_other_working_directory(case, monkeypatch):
+def test_a_run_of_one_latent_dimension_is_exported_only_where_its_data_is_found(case, monkeypatch):
     case("other_working_directory")
-    python(f"masklam.py {FAST} --variant a")
+    python(f"masklam.py {FAST} --latent-dim 1 --variant a")
     Path("runs/masklam/d/a/seed1").rename("elsewhere/best")
     monkeypatch.chdir("elsewhere")
     for command in ("export_latents.py best", f"masklam.py {FAST}", "label_actions.py --env d"):
         with pytest.raises(UserError, match=r"elsewhere/data/d .*--data-dir"):
             python(command)
+    export_latents.main(export_latents.Args("best", data_dir="../data"))
+    assert np.load("best/latents/d/test.npz")["z"].shape == (49, 1)
 
 
 def test_script_in_subfolder(case):

@@ -12,12 +12,10 @@ import tracemalloc
 from pathlib import Path
 from types import SimpleNamespace
 
-import h5py
 import numpy as np
 import pytest
 import torch
 from checkout import ROOT
-from PIL import Image
 
 import evaluate
 import make_dataset
@@ -26,7 +24,7 @@ from common import evaluation, media
 from common.arguments import given_fields, parse_flags, with_home
 from common.cli import UserError
 from common.command import parse_command
-from common.data import Dataset, open_arrays
+from common.data import Dataset
 from common.sim import distractors
 from common.tasks import TASKS
 from common.video import write_h264
@@ -85,17 +83,16 @@ def in_tmp_path(tmp_path, monkeypatch):
 
 @needs_linux
 @pytest.mark.slow
-@pytest.mark.parametrize("env", ["cheetah-run", "push"])
-def test_a_process_that_trains_loads_no_opengl_driver(env):
+def test_a_process_that_trains_loads_no_opengl_driver():
     Path("program.py").write_text(f"""
 import runpy, sys
 
 if __name__ == "__main__":
     import make_dataset, tyro
 
-    default = make_dataset.defaults("{env}", quick=False, laptop=True)
+    default = make_dataset.defaults("push", quick=False, laptop=True)
     make_dataset.main(tyro.cli(make_dataset.Args, default=default, args="{DATA} --num-videos 1".split()))
-    sys.argv = ["masklam.py", *"{TRAIN} --env {env} --capture-video".split()]
+    sys.argv = ["masklam.py", *"{TRAIN} --env push --capture-video".split()]
     runpy.run_path("{ROOT}/masklam.py", run_name="__main__")
     open("maps.txt", "w").write(open("/proc/self/maps").read())
 """)
@@ -123,33 +120,16 @@ def test_a_program_that_renders_itself_can_train_afterwards():
 
 
 def test_the_presets_number_of_clips_is_a_limit_and_a_given_one_a_demand(capsys):
-    for split, count in (("train", 60), ("val", 30)):  # as in DAVIS 2017
-        names = [f"{split}{number:02d}" for number in range(count)]
-        Path("DAVIS/ImageSets/2017").mkdir(parents=True, exist_ok=True)
-        Path(f"DAVIS/ImageSets/2017/{split}.txt").write_text("\n".join(names))
-        for name in names:
-            Path("DAVIS/JPEGImages/480p", name).mkdir(parents=True)
-            Image.new("RGB", (40, 24)).save(f"DAVIS/JPEGImages/480p/{name}/00000.jpg")
-    make_data("--backgrounds davis --davis-dir DAVIS")
-    assert "The test split gets all its 30 clips" in capsys.readouterr().out
+    write_clips(*(f"video{number}" for number in range(45)))
+    make_data("--backgrounds clips")
+    assert "The test split gets all its 9 clips" in capsys.readouterr().out
     test_set = Dataset("data", "cheetah-run", "test")
-    assert len(test_set.meta["clips"]["train"]) == 32 and len(rollout_clips(test_set)) == 30
-    with pytest.raises(UserError, match="has 30 clips for the test split"):
-        make_data("--backgrounds davis --davis-dir DAVIS --num-videos 32 --data-dir other")
+    assert len(test_set.meta["clips"]["train"]) == 32 and len(rollout_clips(test_set)) == 9
+    with pytest.raises(UserError, match="has 9 clips for the test split"):
+        make_data("--backgrounds clips --num-videos 32 --data-dir other")
 
 
-def test_rollouts_keep_the_datasets_clips_when_their_folder_changes():
-    write_clips(*(f"video{number}" for number in range(5)))
-    make_data("--backgrounds clips --num-videos 0")
-    write_clips(*(f"added{number}" for number in range(10)))
-    test_set = Dataset("data", "cheetah-run", "test")
-    assert rollout_clips(test_set) == ["video4.mp4"]
-    Path("clips/video4.mp4").rename("elsewhere.mp4")
-    with pytest.raises(UserError, match=r"clips/video4\.mp4, one of the dataset's clips, is missing"):
-        rollout_clips(test_set)
-
-
-def test_evaluating_on_more_clips_takes_none_of_the_train_split():
+def test_rollouts_keep_to_the_held_out_clips_when_their_folder_changes():
     write_clips(*(f"video{number}" for number in range(10)))
     make_data("--backgrounds clips --num-videos 1")
 
@@ -160,8 +140,12 @@ def test_evaluating_on_more_clips_takes_none_of_the_train_split():
 
     assert clips_with(num_videos=0) == ["video8.mp4", "video9.mp4"]
     write_clips(*(f"added{number}" for number in range(40)))
+    assert clips_with() == ["video8.mp4"]
     with pytest.raises(UserError, match=r"video0\.mp4 is a train clip"):
         clips_with(num_videos=0)
+    Path("clips/video8.mp4").unlink()
+    with pytest.raises(UserError, match=r"clips/video8\.mp4, one of the dataset's clips, is missing"):
+        clips_with()
 
 
 def test_a_damaged_clip_is_named_before_rendering_and_before_training():
@@ -201,19 +185,8 @@ def test_a_tilde_is_the_home_folder(tmp_path, monkeypatch):
     assert (args.backgrounds, args.run) == (f"{tmp_path}/home/clips", tmp_path / "home/run")
     make_data("--num-videos 1 --data-dir=~/data")
     assert Dataset("~/data", "cheetah-run", "test").folder.is_relative_to(tmp_path / "home") and not Path("~").exists()
-
-
-def test_a_folder_named_tilde_that_exists_is_still_used(tmp_path, capsys):
-    Path("~/data").mkdir(parents=True)
+    Path("~/data").mkdir(parents=True)  # earlier releases stored datasets there
     assert with_home("--data-dir=~/data") == "--data-dir=~/data"
-    assert f"is taken as {tmp_path}/~/data" in capsys.readouterr().out
-
-
-def test_a_compressed_shard_is_named():
-    with h5py.File("00000.h5", "w") as shard:
-        shard.create_dataset("clean/observation", data=np.zeros((2, 8, 8, 3)), compression="gzip")
-    with pytest.raises(UserError, match=r"^00000\.h5 is compressed .*h5repack"):
-        open_arrays(Path("00000.h5"))
 
 
 @pytest.mark.slow

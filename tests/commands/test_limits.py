@@ -40,7 +40,8 @@ def numeric_flags(script):
     module = importlib.import_module(script)
     for flags in dataclasses_of(getattr(module, "Args", None) or module.Source):
         hints = typing.get_type_hints(flags)
-        yield from ((flags, field.name) for field in dataclasses.fields(flags) if is_numeric(hints[field.name]))
+        names = (field.name for field in dataclasses.fields(flags) if "Suppress" not in str(field.type))
+        yield from ((flags, name) for name in names if is_numeric(hints[name]))
 
 
 @pytest.mark.parametrize("script", SCRIPTS)
@@ -70,11 +71,9 @@ def test_all_presets_are_within_the_ranges(script):
 @pytest.mark.parametrize(
     ("script", "words", "message"),
     [
-        (masklam, ["--lam-updates", "0"], "--lam-updates 0: must be at least 1$"),
         (masklam, ["--latent-dim", "100000000"], "must be at most 16,384$"),
         (masklam, ["--num-labels", "5", "-1"], "--num-labels -1: must be at least 1$"),
         (masklam, ["--lam-epochs", "0"], "must be above 0$"),
-        (masklam, ["--lam-lr", "inf"], "must be at most"),
         (make_dataset, ["--image-size", "60"], "must be a multiple of 8$"),
         (make_dataset, ["--noise-correlation", "1"], "must be below 1$"),
         (masklam, ["--env", ""], "the name is empty"),

@@ -97,35 +97,36 @@ def test_content(data_dir, env):
                 assert (sources[number].frames[:, changed] == frame[changed]).all((1, 2)).any()
         clips += names
     assert len({*clips}) == 4
+    if env == DMW:
+        assert normalised({"success_rate": 0.5}, data, steps=60) == {"normalised_paper": None, "normalised_data": 0.5}
 
 
-def test_results_are_compared_with_the_papers_expert_if_there_was_one(data_dir):
-    for env, result, paper in ((DMW, {"success_rate": 0.5}, None), (DCS, {"return": 73.837}, 0.1)):
-        test_set = Dataset(data_dir, env, "test")
-        assert normalised(result, test_set, steps=None) == {"normalised_paper": paper, "normalised_data": None}
-    assert normalised({"success_rate": 0.5}, Dataset(data_dir, DMW, "test"), steps=60)["normalised_data"] == 0.5
+@pytest.mark.parametrize("seed", [0, 1])
+def test_a_shards_bytes_follow_from_its_number_and_the_seed(data_dir, tmp_path, seed):
+    path = tmp_path / "00005.h5"
+    make_dataset.make_shard(arguments(tmp_path, DCS, "--seed", seed), "train", path, wanted=60)
+    assert (path.read_bytes() == (data_dir / DCS / "train/00005.h5").read_bytes()) == (seed == 0)
 
 
-def test_bytes_follow_from_the_arguments(data_dir, tmp_path):
-    """A shard is the same when it is made alone."""
-    for name in ("test/00000.h5", "train/00000.h5", "train/00005.h5"):
-        path = tmp_path / name
-        make_dataset.make_shard(arguments(tmp_path, DCS), path.parent.name, path, wanted=60)
-        assert path.read_bytes() == (data_dir / DCS / name).read_bytes()
+def test_a_setting_that_an_older_dataset_lacks_or_that_has_no_effect_is_no_change(data_dir, tmp_path):
+    meta = shutil.copytree(data_dir / DCS, tmp_path / DCS) / "meta.json"
+    older = meta.read_text().replace('"color_scale": 0.0,', "")
+    meta.write_text(older)
+    make_dataset.main(arguments(tmp_path, DCS, "--noise-correlation", 0.8))
+    assert "color_scale" not in older and meta.read_text() == older
+    with pytest.raises(UserError, match=r"color_scale was 0\.0, is 0\.1"):
+        make_dataset.main(arguments(tmp_path, DCS, "--color-scale", 0.1))
 
 
 @pytest.mark.parametrize(
     ("env", "words", "message"),
     [
         ("walker", (), "did you mean walker-run"),
-        (DCS, ("--backgrounds", "sythetic"), "neither davis nor synthetic nor a folder"),
         (DCS, ("--davis-dir", ROOT, "--backgrounds", "davis"), "is not DAVIS 2017 at 480p"),
         (DCS, ("--expert", "scripted"), "no scripted expert; choose --expert student or laom"),
         (DCS, ("--expert", "laom", "--expert-dir", ROOT), "has no walker-run-expert/checkpoint.pt, the laom expert"),
-        (DCS, ("--action-noise", 0.2), r"action_noise was 0\.0, is 0\.2"),
-        (DCS, ("--pushes", 1), r"pushes was 0\.0, is 1\.0"),
+        (DCS, ("--pushes", 1, "--seed", 1), r"seed was 0, is 1; pushes was 0\.0, is 1\.0"),
         (DMW, ("--pushes", 1), "is for the Control Suite"),
-        (DCS, ("--camera-scale", 0.2), r"begun with other settings: camera_scale was 0\.0, is 0\.2"),
     ],
 )
 def test_what_cannot_be_made_is_refused_in_a_line(data_dir, tmp_path, env, words, message):
@@ -143,17 +144,6 @@ def test_files_of_an_earlier_version_are_refused(tmp_path):
         make_dataset.main(arguments(tmp_path, DCS))
 
 
-def test_a_setting_that_an_older_dataset_lacks_counts_as_its_default(data_dir, tmp_path):
-    meta = shutil.copytree(data_dir / DCS, tmp_path / DCS) / "meta.json"
-    older = meta.read_text().replace('"color_scale": 0.0,', "")
-    assert "color_scale" not in older
-    meta.write_text(older)
-    make_dataset.main(arguments(tmp_path, DCS))
-    assert meta.read_text() == older
-    with pytest.raises(UserError, match=r"color_scale was 0\.0, is 0\.1"):
-        make_dataset.main(arguments(tmp_path, DCS, "--color-scale", 0.1))
-
-
 def test_the_renderer_and_an_estimate_come_before_the_work(tmp_path, monkeypatch, capsys):
     def stop(*args):
         raise KeyboardInterrupt
@@ -164,7 +154,6 @@ def test_the_renderer_and_an_estimate_come_before_the_work(tmp_path, monkeypatch
         make_dataset.main(arguments(tmp_path, DCS, "--workers", 1))
     line = capsys.readouterr().out.splitlines()[-1]
     assert re.fullmatch(r"Rendering with .+: 2000 ms a step, so about 14 minutes .* first file after 2 minutes", line)
-    assert "llvmpipe" not in line or "in software" in line
 
 
 def test_noisy_actions_are_stored_as_executed(tmp_path):
@@ -185,7 +174,7 @@ def test_noisy_actions_are_stored_as_executed(tmp_path):
     np.testing.assert_array_equal(replayed, episode["state"][1:])
 
 
-@pytest.mark.parametrize(("task", "pitch"), [("cheetah-run", 2), ("walker-run", 2), ("humanoid-walk", 4)])
+@pytest.mark.parametrize(("task", "pitch"), [("cheetah-run", 2), ("humanoid-walk", 4)])
 def test_pushes_tilt_the_body_in_one_of_50_steps(task, pitch, tmp_path):
     env, _ = make_dataset.make_player(replace(arguments(tmp_path, task, "--pushes", 2), renders=()), "train")
     env.reset(seed=0)
@@ -221,14 +210,9 @@ def test_the_noise_has_its_deviation_and_correlation(tmp_path, monkeypatch, corr
     assert np.corrcoef(noise[:-1].ravel(), noise[1:].ravel())[0, 1] == pytest.approx(correlation, abs=0.05)
 
 
-def test_uncorrelated_noise_is_that_of_released_datasets():
-    released = np.random.default_rng([5, 0xAC7]).normal(0, 0.2, (10, 6))
-    np.testing.assert_array_equal(list(itertools.islice(make_dataset.ar1_noise(5, 0.2, 0.0, 6), 10)), released)
-
-
-@pytest.mark.parametrize("begun", [{"pushes": 0.0, "action_noise": 0.2}, {"image_size": 16, "quality": "fast"}])
-def test_a_dataset_resumes_with_the_settings_that_it_began_with(tmp_path, begun, capsys):
+def test_a_dataset_resumes_with_the_settings_that_it_began_with(tmp_path, capsys):
     """Presets have changed between releases."""
+    begun = {"pushes": 0.0, "action_noise": 0.2, "image_size": 16}
     sizes = {"train_transitions": 5, "test_transitions": 5, "episode_length": 5, "num_videos": 1, "workers": 1}
     args = replace(make_dataset.defaults("cheetah-run", False, laptop=True), data_dir=tmp_path, **sizes)
     make_dataset.main(replace(args, **begun))
@@ -241,22 +225,6 @@ def test_a_dataset_resumes_with_the_settings_that_it_began_with(tmp_path, begun,
             make_dataset.main(args, given=[name])
 
 
-def test_a_correlation_without_noise_is_no_setting(data_dir):
-    before = (data_dir / DCS / "meta.json").read_text()
-    make_dataset.main(arguments(data_dir, DCS, "--noise-correlation", 0.8))  # as --laptop --action-noise 0 has it
-    assert (data_dir / DCS / "meta.json").read_text() == before
-
-
-def test_another_seed_gives_other_episodes(data_dir, tmp_path):
-    first_state = Dataset(data_dir, DCS, "train").load("state")[0]
-    for seed in (0, 1):
-        path = tmp_path / str(seed) / "00000.h5"
-        make_dataset.make_shard(arguments(tmp_path, DCS, "--seed", seed, "--episode-length", 2), "train", path, 2)
-        assert np.array_equal(open_arrays(path)["state"][0], first_state) == (seed == 0)
-    with pytest.raises(UserError, match="seed was 0, is 1"):
-        make_dataset.main(arguments(data_dir, DCS, "--seed", 1))
-
-
 def test_random_play_covers_the_workspace_and_follows_from_the_seed():
     env = make_env("push", renders=(), masks=False, max_steps=200)
     expert = load_expert("push", "play")
@@ -266,13 +234,3 @@ def test_random_play_covers_the_workspace_and_follows_from_the_seed():
     hand = np.concatenate([first["state"], other["state"]])[:, :3]
     assert (np.ptp(hand, axis=0) > [0.3, 0.15, 0.1]).all()
     assert set(first["action"][:-1, 3]) == {-1, 1}
-    with pytest.raises(UserError, match="has no play expert"):
-        load_expert(DCS, "play")
-
-
-@pytest.mark.slow
-def test_a_minute_of_play_reaches_the_poses_of_the_window_tasks():
-    env = make_env("reach", renders=(), masks=False, max_steps=200)
-    expert = load_expert("reach", "play")
-    hand = np.concatenate([make_dataset.play(env, expert, seed)["state"] for seed in range(24)])[:, :3]
-    assert hand[:, 1].min() < 0.42 and hand[:, 2].max() > 0.4

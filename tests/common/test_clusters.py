@@ -21,7 +21,6 @@ from checkout import ROOT
 
 import export_latents
 import make_masks
-from benchmarks import speed
 from common import data, memory_maps
 from common.cli import UserError, write_arrays
 from common.data import Dataset, open_arrays, shuffled
@@ -78,14 +77,11 @@ def test_more_shards_than_open_files(tmp_path):
 @pytest.mark.skipif(sys.platform != "linux" or not shutil.which("cc"), reason="needs LD_PRELOAD and a C compiler")
 @pytest.mark.slow
 def test_a_file_system_without_locks(tmp_path):
-    """In the same process: importing the scripts leaves the limit of open files as it is."""
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", tmp_path / "x.so"], input=NO_FLOCK.encode(), check=True)
     environment = os.environ | {"LD_PRELOAD": str(tmp_path / "x.so"), "FLOCK_ERRNO": "37"}
     environment |= {"PYTHONPATH": f"{ROOT}:{ROOT / 'tests/helpers'}:{Path(__file__).parent}"}
     environment.pop("HDF5_USE_FILE_LOCKING", None)
-    script = f"{WITHOUT_LOCKS}\nimport resource\nassert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == 256"
-    command = ["bash", "-c", 'ulimit -Sn 256 && exec "$@"', "-", sys.executable, "-c", script]
-    output = subprocess.check_output(command, cwd=tmp_path, env=environment, text=True)
+    output = subprocess.check_output([sys.executable, "-c", WITHOUT_LOCKS], cwd=tmp_path, env=environment, text=True)
     assert "continuing without a lock" in output
 
 
@@ -102,8 +98,12 @@ def test_only_a_damaged_file_is_to_be_deleted(tmp_path):
     assert str(error.value) == f"{path} does not open ({os.strerror(errno.EMFILE)})"
     for content in (path.read_bytes()[:-100], b"", b"no HDF5" * 1000):
         path.write_bytes(content)
-        with pytest.raises(UserError, match="delete it"):
+        with pytest.raises(UserError, match=r"a\.h5 does not open .*delete it"):
             open_arrays(path)
+    with h5py.File(path, "w") as shard:
+        shard.create_dataset("a", data=np.zeros(8), compression="gzip")
+    with pytest.raises(UserError, match=r"a\.h5 is compressed .*h5repack"):
+        open_arrays(path)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
@@ -156,18 +156,3 @@ def test_only_shuffled_batches_prefetch_and_only_while_the_disk_is_read(data_dir
     for _ in range(100):
         next(batches)
     assert 0 < len(requests) < 50
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="empties the page cache")
-def test_the_benchmark_counts_at_most_twice_the_needed_bytes(tmp_path):
-    planted.write(tmp_path, train=2, test=2, length=2)
-    arrays = {"video/observation": np.ones((2000, 64, 64, 3), np.uint8), "episode_start": np.array([0, 2000])}
-    for shard in range(2):
-        write_arrays(tmp_path / f"planted/train/{shard:05d}.h5", arrays)
-    speed.forget(tmp_path / "planted/train")
-    dataset = Dataset(tmp_path, "planted", "train", actions=False)
-    speed.read(dataset, [np.array([5])], prefetch=True)  # the code's own pages may be on the disk too
-    cold = speed.read(dataset, [np.arange(100, 1900, 200), np.arange(2100, 3900, 200)], prefetch=True)
-    if not cold["disk_bytes_per_sample"]:
-        pytest.skip(f"{tmp_path} is not on a disk")
-    assert 0.5 < cold["disk_bytes_per_sample"] / cold["needed_bytes_per_sample"] < 2

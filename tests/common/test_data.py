@@ -10,7 +10,7 @@ import torch
 from torch.utils.data import DataLoader, default_collate
 
 from common.action_columns import Column, to_meta
-from common.cli import UserError, atomic_path, keep_settings, write_arrays
+from common.cli import UserError, atomic_path, write_arrays
 from common.data import ITEM_FIELDS, Dataset, normalise, ordered, shuffled
 
 CPU = torch.device("cpu")
@@ -82,11 +82,24 @@ def test_a_shuffling_data_loader_gives_every_transition_with_its_own_arrays(data
 def test_collating_copies_only_what_a_user_has_changed(data_dir):
     items = Dataset(data_dir, "planted", "train", fields=["action", "frame"]).__getitems__([7, 3, 5])
     items[1]["action"] = torch.zeros(2)
+    for item in items:
+        item["weight"] = torch.tensor(2.0).unsqueeze(0)
     batch = default_collate(items)
     assert batch["frames"].data_ptr() == items[0]["frames"].data_ptr()
     assert batch["action"].any(1).tolist() == [True, False, True]
+    assert batch["weight"].tolist() == [[2]] * 3
     assert default_collate(items[::-1])["frame"].tolist() == [5, 3, 7]
     assert default_collate(items[:2])["frame"].tolist() == [7, 3]
+
+
+def test_a_data_loader_takes_the_items_of_a_subclass(data_dir):
+    class Darkened(Dataset):
+        def __getitem__(self, index):
+            return {"frames": 0 * super().__getitem__(index)["frames"]}
+
+    dataset = Darkened(data_dir, "planted", "train")
+    for items in (dataset, dataset.labelled_subset(8)):
+        assert not next(iter(DataLoader(items, 4)))["frames"].any()
 
 
 def test_a_pickled_dataset_holds_no_frames(data_dir, monkeypatch):
@@ -96,16 +109,6 @@ def test_a_pickled_dataset_holds_no_frames(data_dir, monkeypatch):
     assert len(pickled) < dataset.load("video/observation").nbytes / 50
     monkeypatch.chdir("planted")
     assert torch.equal(pickle.loads(pickled)[-1]["frames"], dataset[len(dataset) - 1]["frames"])
-
-
-def test_items_have_what_was_asked_for(data_dir):
-    assert Dataset(data_dir, "planted", "train")[0].keys() == {"frames"}
-    with pytest.raises(UserError, match="an item has no 'actions'"):
-        Dataset(data_dir, "planted", "train", fields=["actions"])
-    with pytest.raises(UserError, match="has no object masks"):
-        Dataset(data_dir, "planted", "train", fields=["masks"], mask_source="object")
-    with pytest.raises(UserError, match="has no val split, only train and test"):
-        Dataset(data_dir, "planted", "val")
 
 
 def test_batches_follow_from_seed_and_number(data_dir):
@@ -128,6 +131,8 @@ def test_labels_are_whole_episodes(data_dir):
     assert sorted(counts) == [10, 25, 25]
     with pytest.raises(UserError, match="only 300 transitions"):
         dataset.labelled(301, seed=1)
+    with pytest.raises(UserError, match="must be at least 0"):
+        dataset.labelled_subset(-1)
 
 
 def test_actions_return_to_the_sources_units(data_dir):
@@ -152,20 +157,21 @@ def test_a_union_of_masks(data_dir, tmp_path):
     np.testing.assert_array_equal(union["agent"][0], first[3:7])
 
 
-def test_missing_data_is_one_line(data_dir, tmp_path):
-    with pytest.raises(UserError, match=r"--env push --data-dir .* --quick --backgrounds synthetic"):
-        Dataset(tmp_path, "push", "train", quick=True)
-    with pytest.raises(UserError, match="did you mean cheetah-run"):
-        Dataset(tmp_path, "cheeta-run", "train")
-    with pytest.raises(UserError, match=r"has no sam masks; .*make_masks.py --env planted --data-dir .* --distill"):
-        Dataset(data_dir, "planted", "train", mask_source="sam")
-    cut = tmp_path / "planted" / "train" / "00000.h5"
-    cut.parent.mkdir(parents=True)
-    (tmp_path / "planted" / "meta.json").write_text((data_dir / "planted" / "meta.json").read_text())
-    cut.write_bytes((data_dir / "planted" / "train" / "00000.h5").read_bytes()[:-1000])
-    cut.with_name("00001.h5").touch()
-    with pytest.raises(UserError, match=r"00000.h5 does not open"):
-        Dataset(tmp_path, "planted", "train")
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ({"env": "push"}, r"--env push --data-dir .* --quick --backgrounds synthetic"),
+        ({"env": "cheeta-run"}, "did you mean cheetah-run"),
+        ({"split": "val"}, "has no val split, only train and test"),
+        ({"fields": ["actions"]}, "an item has no 'actions'"),
+        ({"fields": ["masks"], "mask_source": "object"}, "has no object masks"),
+        ({"mask_source": "sam"}, r"has no sam masks; .*make_masks.py --env planted --data-dir .* --distill"),
+        ({"max_offset": 2.5}, "must be a whole number"),
+    ],
+)
+def test_what_a_dataset_lacks_is_named(data_dir, change, message):
+    with pytest.raises(UserError, match=message):
+        Dataset(data_dir, **{"env": "planted", "split": "train"} | change)
 
 
 def test_only_complete_files_get_their_name(tmp_path):
@@ -173,13 +179,6 @@ def test_only_complete_files_get_their_name(tmp_path):
         path.write_text("half")
         raise ZeroDivisionError
     assert not list(tmp_path.iterdir())
-
-
-def test_other_settings_are_refused(tmp_path):
-    keep_settings(tmp_path / "meta.json", {"size": (64, 64), "name": "x"}, "Delete it.")
-    keep_settings(tmp_path / "meta.json", {"size": (64, 64), "name": "x"}, "Delete it.")
-    with pytest.raises(UserError, match=r"size was \[64, 64\], is \[64, 32\]. Delete it."):
-        keep_settings(tmp_path / "meta.json", {"size": (64, 32), "name": "x"}, "Delete it.")
 
 
 def test_normalise():

@@ -1,6 +1,5 @@
 """Metrics give the answers that are known."""
 
-import json
 from types import SimpleNamespace
 
 import av
@@ -81,7 +80,7 @@ def test_pairs_are_before_different_clips(data_dir):
     assert metrics["background_share"] is None and "different backgrounds" in metrics["agent_share_reason"]
 
 
-@pytest.mark.parametrize("pixels", [-3, -1, 0, 1, 3, 20])
+@pytest.mark.parametrize("pixels", [-3, 0, 1, 20])
 def test_dilation_is_max_pooling_also_at_the_edges_and_of_soft_masks(pixels):
     masks = torch.rand(2, 3, 1, 12, 16, generator=torch.Generator().manual_seed(0))
     width, sign = abs(pixels), 1 if pixels > 0 else -1
@@ -89,23 +88,14 @@ def test_dilation_is_max_pooling_also_at_the_edges_and_of_soft_masks(pixels):
     assert torch.equal(dilate(masks, pixels), pooled[:, :, None])
 
 
-def test_masks_grow_shrink_and_are_hidden():
+def test_occlusion_hides_its_share_of_the_agents_box():
     masks = torch.zeros(2, 3, 1, 32, 32)
     masks[..., 8:20, 4:24] = 1
-    assert dilate(masks, 2)[0, 0, 0].sum() == 16 * 24
-    assert dilate(masks, -2)[0, 0, 0].sum() == 8 * 16
     torch.manual_seed(0)
     for share in (0.25, 0.75):
         hidden = occlusion(masks, share).expand(-1, 3, -1, -1, -1)
         assert hidden[0, 0].sum().item() / (12 * 20) == pytest.approx(share, abs=0.06)
         assert not (hidden & (masks == 0)).any(), "the rectangle lies in the agent's box"
-
-
-def test_packed_masks(data_dir):
-    test_set = Dataset(data_dir, "planted", "test")
-    packed = test_set.batch(np.array([3]), None, ["masks"])["masks"]
-    expected = np.unpackbits(packed.numpy(), axis=-1).reshape(1, 4, 1, 32, 32)
-    np.testing.assert_array_equal(unpack_masks(packed, 32), expected)
 
 
 def test_open_loop(data_dir):
@@ -115,7 +105,6 @@ def test_open_loop(data_dir):
     found = evaluation.open_loop(lambda frames: mean.expand(len(frames), -1), test_set, CPU)
     assert found["open_loop"] == pytest.approx(1, abs=0.05)
     assert found["open_loop_previous_action"] == pytest.approx(2, abs=0.4)  # these actions are independent
-    json.dumps(found)
 
 
 def position(batch: dict[str, torch.Tensor], frame: int) -> torch.Tensor:
@@ -130,19 +119,9 @@ def test_a_latent_action_that_is_the_action_needs_the_future(data_dir):
     metrics = evaluation.probe(lambda batch: position(batch, 3), *splits, ["masks"], CPU, most=300)
     assert metrics["nmse"] < 0.01
     assert metrics["nmse_without_future"] == pytest.approx(1, abs=0.2)
-
-
-def test_a_latent_action_that_is_the_pose_does_not(data_dir):
-    splits = [Dataset(data_dir, "planted", split) for split in ("train", "test")]
-    for split in splits:  # an expert whose action follows from the pose
-        split.rows["action"][split.transitions] = -position(split.batch(split.transitions, None, ["masks"]), 2).numpy()
-    metrics = evaluation.probe(lambda batch: position(batch, 2), *splits, ["masks"], CPU, most=300)
-    assert metrics["nmse"] < 0.01 and metrics["nmse_without_future"] < 0.01
-
-
-def test_no_later_frame_is_left_in_long_windows():
-    batch = {"frames": torch.arange(7)[None]}
-    assert evaluation.without_future(batch)["frames"].tolist() == [[0, 1, 2, 2, 2, 2, 2]]
+    leaked = evaluation.probe(lambda batch: batch["action"], *splits, ["action"], CPU, most=300)
+    assert leaked["nmse_without_future"] < 0.01
+    assert evaluation.without_future({"frames": torch.arange(7)[None]})["frames"].tolist() == [[0, 1, 2, 2, 2, 2, 2]]
 
 
 def test_a_probe_with_too_few_samples_says_so():

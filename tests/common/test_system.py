@@ -1,4 +1,4 @@
-"""The fallbacks for other systems, with Linux's calls taken away."""
+"""Cores, memory and the end of workers."""
 
 import os
 import platform
@@ -12,11 +12,10 @@ from checkout import ROOT
 from common import device, system
 
 ORPHAN = """
-import ctypes, multiprocessing, os, signal, time
+import multiprocessing, os, signal, time
 from common.system import end_with_parent
 
 def work():
-    ctypes.CDLL = lambda name: None
     end_with_parent()
     print("started", flush=True)
     os.kill(multiprocessing.parent_process().pid, signal.SIGKILL)
@@ -26,11 +25,6 @@ def work():
 if __name__ == "__main__":
     multiprocessing.get_context("spawn").Process(target=work).start()
 """
-
-
-def test_a_processor_without_a_name_is_its_architecture(monkeypatch, tmp_path):
-    monkeypatch.setattr(system, "CPU_INFO", tmp_path / "missing")
-    assert system.cpu_name() == platform.machine()
 
 
 def test_workers_and_threads_follow_the_cores_that_slurm_gives(monkeypatch):
@@ -43,7 +37,7 @@ def test_workers_and_threads_follow_the_cores_that_slurm_gives(monkeypatch):
     assert torch.get_num_threads() == 1
 
 
-def test_worker_ends_with_its_parent_without_prctl(tmp_path, monkeypatch):
+def test_worker_ends_with_its_parent(tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     (tmp_path / "orphan.py").write_text(ORPHAN)
     assert subprocess.run([sys.executable, tmp_path / "orphan.py"], capture_output=True).stdout == b"started\n"

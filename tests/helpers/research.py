@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 from unittest import mock
 
+import pytest
 import research_cases
 from checkout import ROOT
 
@@ -36,6 +37,14 @@ def python(command):
     with mock.patch.multiple(sys, argv=[script, *words], orig_argv=["python", script, *words]):
         with mock.patch.object(arguments, "end_on_interrupt"):
             runpy.run_path(script, run_name="__main__")
+
+
+def parsed(command):
+    """The arguments with which `python COMMAND` would run."""
+    with mock.patch.object(arguments, "configure_process", side_effect=InterruptedError) as configure:
+        with pytest.raises(InterruptedError):
+            python(command)
+    return configure.call_args.args[0]
 
 
 def result(variant, script="masklam"):

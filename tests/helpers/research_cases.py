@@ -62,12 +62,6 @@ def own_module_edited(out):
     made(out / "edited/my_layers.py").write_text("def squash(z):\n    return z.relu()\n")
 
 
-def sweep_of_a_switch(out):
-    """A W&B sweep sets loss_mask to false. Its agent writes the value, or with args_no_boolean_flags leaves it out."""
-    first_day(out)
-    (out / "point.yaml").write_text("wandb_version: 1\nloss_mask:\n  value: false\n")
-
-
 def presses_and_releases(out):
     """A game's log has a row when a key goes down or up. w is held from 0 to 3.5 s, and a is tapped meanwhile."""
     holds = [("w", 0, 3.5), ("a", 1, 1.2), ("d", 2.5, 2.7), ("a", 4, 4.2), ("w", 5.2, 5.9), ("d", 5.4, 5.6)]

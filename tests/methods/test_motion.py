@@ -145,4 +145,4 @@ def test_the_curve_of_a_wide_z_is_not_drowned_by_its_dimensions(data_dir):
     def encode(batch):
         return F.pad(batch["action"], (0, 1000)) + 0.1 * torch.randn(len(batch["action"]), 1002) * torch.arange(1002)
 
-    assert evaluation.interim_probe(encode, *splits, ["action"], torch.device("cpu"), 300)["nmse"] < 0.1
+    assert evaluation.probe(encode, *splits, ["action"], torch.device("cpu"), most=300, is_final=False)["nmse"] < 0.1

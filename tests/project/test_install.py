@@ -162,7 +162,7 @@ def test_macos_gets_its_own_opengl_and_an_opencv_for_version_14(monkeypatch):
     monkeypatch.delenv("MUJOCO_GL", raising=False)
     monkeypatch.setattr(rendering, "start_opengl", mock.Mock(side_effect=OSError))
     with mock.patch.object(sys, "platform", "darwin"), pytest.raises(UserError):
-        rendering.Offscreen({}, None, 0, size=8, fast=True)
+        rendering.Offscreen({}, None, 0, size=8, quality="fast")
     rendering.start_opengl.assert_called_once_with("cgl", 8)
     assert requirements(sys_platform="darwin")["opencv-python-headless"] == "==5.0.0.93"
 

@@ -90,7 +90,6 @@ def test_the_authors_rollouts_have_the_train_clips_and_no_other_distractor(monke
         ("--name mine", "--name: it is for latent actions"),
         ("--num-labels 7", r"no policy for 7 labels, only for \[20\]"),
         ("--backgrounds nowhere", "--backgrounds nowhere is neither"),
-        ("--backgrounds none --num-videos 2", "the clean render has no clips"),
         ("--backgrounds none --as-authors", "--as-authors: the clean render has no clips"),
         ("--data-dir nowhere", "nowhere/walker-run, the dataset of .* is missing"),
         ("--data-dir other", "is not the dataset of .*camera_scale"),
@@ -104,10 +103,9 @@ def test_mistakes_show_before_the_rollouts(flags, message):
     assert not (RUN / "evaluations").exists()
 
 
-@pytest.mark.parametrize("script", [*tiny_runs.SCRIPTS, *tiny_runs.BASELINES])
-def test_recordings_get_their_open_loop_error_again(script, data_dir, folder):
-    shutil.copy(folder / "raft.pth", ".")
-    stages = {"baselines.bc": [], "baselines.idm": ["idm"]}.get(script, ["lam", "decoder"])
+@pytest.mark.parametrize("script", ["masklam", "linear_lam", "baselines.idm"])
+def test_recordings_get_their_open_loop_error_again(script, data_dir):
+    stages = ["idm"] if script == "baselines.idm" else ["lam", "decoder"]
     updates = [f"--{stage}-updates=2" for stage in stages]
     flags = ["--env", "planted", "--data-dir", str(data_dir), "--num-labels", "30", "100"]
     tiny_runs.run(script, Path(), *TINY, *updates, *flags)
@@ -139,6 +137,7 @@ def test_a_copys_run_takes_the_named_script_and_never_its_saved_one(data_dir, mo
             tool(None)
     metrics = {name: tool(Path("elsewhere/mine.py")) for name, tool in tools.items()}
     assert metrics["policy"] == pytest.approx(result["policy-100"])
+    assert 0 < metrics["probes"]["ridge_nmse"] < 1.5 and "counterfactual_k1" not in metrics["probes"]
     assert metrics["probes"]["nmse"] == pytest.approx(result["trained"]["nmse"], rel=0.02)
     assert np.load(run / "latents/planted/test.npz")["z"].shape == (100, 16)
 

@@ -13,10 +13,10 @@ import small_datasets
 import tiny_runs
 import torch
 import tyro
-from checkout import ROOT
 
 import evaluate
 from common.cli import UserError, read_json, write_json
+from common.data import Dataset
 from common.masks import iou
 from common.sim.envs import make_env
 from common.sim.experts import load_expert
@@ -89,7 +89,6 @@ def test_a_model_gets_the_offsets_that_it_knows(planted, trained_offset, pairs):
 def simulated(tmp_path_factory, folder):
     workspace = tmp_path_factory.mktemp("probes")
     shutil.copy(folder / "raft.pth", workspace)
-    shutil.copy(ROOT / "masklam.py", workspace / "mine.py")
     with contextlib.chdir(workspace):
         sizes = "--image-size 32 --episode-length 25 --train-transitions 100 --test-transitions 25"
         small_datasets.render(f"--env walker-run {sizes}")
@@ -97,10 +96,9 @@ def simulated(tmp_path_factory, folder):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("script", [*tiny_runs.SCRIPTS, "mine"])
+@pytest.mark.parametrize("script", tiny_runs.SCRIPTS)
 def test_stage_1_of_every_script_gets_all_probes(script, simulated, monkeypatch):
     monkeypatch.chdir(simulated)
-    monkeypatch.syspath_prepend(simulated)
     tiny_runs.run(script, simulated, "--env=walker-run", "--variant=x", "--stages=lam", "--lam-updates=2")
     run = Path("runs", script, "walker-run/x/seed1")
     metrics = main(run, "--branches 20")
@@ -111,13 +109,6 @@ def test_stage_1_of_every_script_gets_all_probes(script, simulated, monkeypatch)
     assert len(list(Path("data").glob("*-branches-*"))) == 1
     with pytest.raises(UserError, match=r"--episodes: .* has no finished policy"):
         main(run, "--episodes 3")
-
-
-@pytest.mark.slow
-def test_recordings_get_the_ridge_probe(data_dir, tmp_path):
-    tiny_runs.run("lapo", tmp_path, "--env=planted", f"--data-dir={data_dir}", "--stages=lam", "--lam-updates=2")
-    metrics = main(*tmp_path.glob("runs/lapo/planted/*/seed1"))
-    assert 0 < metrics["ridge_nmse"] < 1.5 and "counterfactual_k1" not in metrics
 
 
 @pytest.mark.slow
@@ -143,14 +134,12 @@ def test_sam_tracks_the_branches_of_a_run_with_tracked_masks(simulated, tmp_path
     build_sam = pytest.importorskip("sam2.build_sam")
     predictor = build_sam.build_sam2_video_predictor(build_sam.HF_MODEL_ID_TO_FILENAMES[MODEL][0], device="cpu")
     torch.save({"model": predictor.state_dict()}, tmp_path / "random.pt")
-    meta = read_json(simulated / "data/walker-run/meta.json")
-    meta["sam masks"] = {"checkpoint": str(tmp_path / "random.pt"), "resolution": 64}
+    test_set = Dataset(simulated / "data", "walker-run", "test")
+    test_set.meta["sam masks"] = {"checkpoint": str(tmp_path / "random.pt"), "resolution": 64}
     monkeypatch.setattr(branches, "SHARDS", {"train": 1, "test": 1})
-    folder = branches.render_branches(tmp_path, meta, "distractor", None, 2)
-    (recipe,) = probes.mask_recipes(meta, tmp_path, "distractor", "sam+gt").values()
-    name = branches.segment_branches(folder, "distractor", *recipe, CPU)
-    masks = branches.open_branches(folder, "distractor", name)["test"].read("masks", np.arange(7)[None])
-    assert name.startswith("tracked") and masks.shape == (1, 7, 128)
+    _, branched = branches.make_branches(test_set, "sam+gt", 2, None, CPU, tmp_path)
+    assert branched.mask_source.startswith("tracked")
+    assert branched.read("masks", np.arange(7)[None]).shape == (1, 7, 128)
 
 
 @pytest.mark.parametrize(

@@ -174,12 +174,30 @@ def test_files_that_do_not_fit_the_dataset_are_refused(data_dir, latents, change
         evaluate_command(f"latents --env planted --data-dir {data_dir}")
 
 
-def test_wrong_outputs_are_named(data_dir):
+def test_wrong_outputs_and_counts_are_named(data_dir):
     scorer = Scorer(None, Dataset(data_dir, "planted", "train"))
     with pytest.raises(UserError, match=r"encode must return the shape \(\d+, d_z\)"):
         scorer.score_latents(lambda batch: batch["frames"])
     with pytest.raises(UserError, match=r"act must return the shape \(\d+, 2\)"):
         scorer.score_policy(lambda frames: torch.zeros(len(frames), 1), 0)
+    with pytest.raises(UserError, match="must be a whole number"):
+        scorer.score_policy(torch.zeros_like, num_labels=1e3)
+    with pytest.raises(UserError, match="must be at least 0"):
+        scorer.score_latents(next_position, branches=-1)
+
+
+def test_a_given_preset_replaces_the_datasets(data_dir):
+    dataset = Dataset(data_dir, "planted", "train")
+    dataset.meta["laptop"] = True
+    assert [Scorer(None, dataset, quick=quick).label for quick in (False, True)] == ["laptop", "quick"]
+
+
+def test_a_damaged_compressed_file_is_named(data_dir, latents):
+    np.savez_compressed("latents/test.npz", **latents)
+    content = Path("latents/test.npz").read_bytes()
+    Path("latents/test.npz").write_bytes(content[:55] + b"\xff" * 20 + content[75:])
+    with pytest.raises(UserError, match=r"test\.npz does not open"):
+        evaluate_command(f"latents --env planted --data-dir {data_dir}")
 
 
 def test_scores_never_replace_a_run_or_mix_datasets(data_dir):

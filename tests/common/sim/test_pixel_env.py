@@ -43,7 +43,9 @@ def test_frames_are_those_of_the_datasets_simulator(render):
             assert truncated == is_last
 
 
-@pytest.mark.parametrize("option", ["split", "quality"])
-def test_an_unknown_choice_is_refused(option):
-    with pytest.raises(UserError, match=f"{option}='other'"):
-        gymnasium.make("masklam/cheetah-run-v0", **{option: "other"})
+@pytest.mark.parametrize(
+    "option", [{"split": "other"}, {"quality": "other"}, {"image_size": -8}, {"num_videos": -1}, {"camera_scale": 5}]
+)
+def test_a_wrong_option_is_refused(option):
+    with pytest.raises(UserError, match=next(iter(option)).replace("_", ".")):
+        gymnasium.make("masklam/cheetah-run-v0", backgrounds="synthetic", **option)

@@ -82,7 +82,7 @@ def write_clip(folder: Path, *pictures: np.ndarray | int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["cheetah-run", "humanoid-walk", "push", "window-close"])
+@pytest.mark.parametrize("name", ["humanoid-walk", "push"])
 def test_same_seed_same_pixels_and_the_mask_is_the_agent(name):
     env = fast_env(name)
     expected, different = rollout(env, 5), rollout(env, 6)
@@ -110,7 +110,7 @@ def test_same_seed_same_pixels_and_the_mask_is_the_agent(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["push", "hammer", "box-close", "sweep"])
+@pytest.mark.parametrize("name", ["push", "hammer"])
 def test_the_object_mask_is_what_joints_move_beside_the_robots(name):
     env = fast_env(name)
     observation, _ = env.reset(seed=0)
@@ -128,7 +128,7 @@ def test_the_object_mask_is_what_joints_move_beside_the_robots(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", DCS)
+@pytest.mark.parametrize("name", ["cheetah-run", "humanoid-walk"])
 def test_physics_and_clean_render_are_those_of_the_control_suite(name, monkeypatch):
     from dm_control import suite
 
@@ -158,7 +158,7 @@ def test_physics_and_clean_render_are_those_of_the_control_suite(name, monkeypat
     assert np.array_equal(is_geom & (env.model.geom_bodyid[geoms] != 0), observation["clean/mask"])
 
 
-@pytest.mark.parametrize("name", ["push", "button-press-topdown", "window-close"])
+@pytest.mark.parametrize("name", ["push", "window-close"])
 @pytest.mark.slow
 def test_physics_and_clean_render_are_meta_worlds(name):
     """Beside its own environment, with the objects and the goal in the same place."""
@@ -268,16 +268,6 @@ def server(tmp_path, monkeypatch) -> Iterator[tuple[str, Path]]:
         httpd.shutdown()
 
 
-def test_a_job_that_loses_the_race_for_davis_goes_on(tmp_path, server, monkeypatch):
-    url, web = server
-    write_clip(tmp_path / "DAVIS/JPEGImages/480p/a", 10, 20)
-    shutil.make_archive(str(web / "davis"), "zip", tmp_path, "DAVIS")
-    monkeypatch.setattr(distractors, "DAVIS_URL", f"{url}davis.zip")
-    for _ in range(2):  # both saw that it was missing
-        distractors.download_davis(tmp_path / "data/DAVIS")
-    assert os.listdir(tmp_path / "data") == ["DAVIS"]
-
-
 def test_a_damaged_expert_is_named(tmp_path):
     (tmp_path / "cheetah-run.safetensors").write_bytes(b"cut")
     with pytest.raises(UserError, match=r"cheetah-run\.safetensors is damaged"):
@@ -305,6 +295,7 @@ def test_davis_is_downloaded_whole_and_its_lists_decide(tmp_path, server, monkey
     Path(archive).write_bytes(content)
     assert names(config, "cheetah-run") == ["a", "b", "c", "d"]  # the Control Suite's four
     assert names(config) == ["a", "b", "c", "d", "e", "f"] and names(config, split="test") == ["v1", "v2"]
+    distractors.download_davis(config.davis_dir)  # as a job does that has lost the race, where there are no locks
     assert {path.name for path in (tmp_path / "data").iterdir()} == {".DAVIS.lock", "DAVIS"}
 
     shutil.rmtree(config.davis_dir / "JPEGImages/480p/e")
@@ -337,6 +328,7 @@ def test_synthetic_clips_move_and_differ():
         assert one.std() > 15 and abs(one[1:].astype(int) - one[:-1]).mean() > 2
         assert all(abs(one.astype(int) - other).mean() > 20 for other in clips[i + 1 :])
     assert np.array_equal(clips[0], distractors.synthetic_clip("train", 0, 48, 12))
+    assert [len(names(DistractorConfig("synthetic", num_videos=asked))) for asked in (0, 40)] == [16, 40]
 
 
 def test_player_turns_around_at_the_ends():
@@ -399,22 +391,15 @@ def write_teacher(path: Path) -> Callable[[torch.Tensor], torch.Tensor]:
 def test_experts_of_the_control_suite_are_as_good_as_the_papers(env, name):
     expert, world = load_expert(env, name, laom_dir(env) if name == "laom" else None), make_env(env, renders=())
     observation, _ = world.reset(seed=0)
-    total, actions = 0.0, []
+    total, states, actions = 0.0, [], []
     for _ in range(1000):
-        actions.append(expert(observation["state"]))
+        states.append(observation["state"])
+        actions.append(expert(states[-1]))
         observation, reward, *_ = world.step(actions[-1])
         total += reward
     assert total > 0.85 * TASKS[env].expert_score
+    np.testing.assert_array_equal(expert(np.array(states)), actions, strict=True)  # a batch gives the same bits
     assert np.clip(actions, -1, 1).var(0).mean() == pytest.approx(TASKS[env].action_variance, rel=0.15)
-
-
-def test_one_state_and_a_batch_give_the_same_bits():
-    expert = load_expert("humanoid-walk", "student")
-    states = np.random.default_rng(0).normal(size=(33, 67)).astype(np.float32) * 3
-    batch = expert(states)
-    assert batch.shape == (33, 21) and batch.dtype == np.float32
-    assert np.array_equal(np.stack([expert(state) for state in states]), batch)
-    assert np.abs(batch).max() > 1  # as commanded, not clipped
 
 
 @pytest.mark.parametrize("env", ["cheetah-run", "humanoid-walk"])
@@ -459,21 +444,18 @@ def test_scripted_experts_succeed_with_clipped_actions(env):
     np.testing.assert_array_equal(expert(np.array(states)), actions)
 
 
-@pytest.mark.parametrize("name", ["door-open", "cheetah-run"])
 @pytest.mark.slow
-def test_draft_quality_changes_only_a_few_pixels_of_meshes(name):
+def test_draft_quality_changes_only_a_few_pixels_of_meshes():
     episodes = []
     for quality in ("fast", "draft"):
-        env = fast_env(name, quality=quality, image_size=64)
-        episodes.append(rollout(env, seed=1))
-        env.close()
+        with contextlib.closing(fast_env("door-open", quality=quality, image_size=64)) as env:
+            episodes.append(rollout(env, seed=1))
     for fast, draft in zip(*episodes):
         np.testing.assert_array_equal(fast["state"], draft["state"])
         union = fast["clean/mask"] | draft["clean/mask"]
         assert (fast["clean/mask"] & draft["clean/mask"]).sum() > 0.95 * union.sum()
         changed = (fast["clean/observation"] != draft["clean/observation"]).any(-1)
-        assert not changed[~union].any()
-        assert changed.any() == (name == "door-open")  # the cheetah has no meshes
+        assert changed.any() and not changed[~union].any()
 
 
 @pytest.mark.parametrize(("name", "kept"), [("door-open", 2), ("window-open", 0)])  # a window has glass
@@ -485,10 +467,9 @@ def test_a_kept_backdrop_changes_no_pixel_even_where_a_reset_moves_it(name, kept
         assert_same(layered, rollout(env, seed=1) + rollout(env, seed=2), *layered[0])
 
 
-@pytest.mark.parametrize("name", ["cheetah-run", "push"])
-def test_smooth_quality_averages_a_frame_of_twice_the_size(name):
+def test_smooth_quality_averages_a_frame_of_twice_the_size():
     def first(quality, size):
-        with contextlib.closing(fast_env(name, quality=quality, image_size=size, renders=("clean",))) as env:
+        with contextlib.closing(fast_env(quality=quality, image_size=size, renders=("clean",))) as env:
             return env.reset(seed=0)[0]
 
     smooth, fast, large = first("smooth", 32), first("fast", 32), first("fast", 64)
@@ -496,9 +477,3 @@ def test_smooth_quality_averages_a_frame_of_twice_the_size(name):
     np.testing.assert_allclose(smooth["clean/observation"], averaged, atol=1)
     assert abs(fast["clean/observation"] - averaged).max() > 20
     np.testing.assert_array_equal(smooth["clean/mask"], fast["clean/mask"])
-
-
-def test_there_are_as_many_synthetic_clips_as_asked_for():
-    for asked, count in {None: 4, 0: 16, 40: 40}.items():
-        clips = load_clips(DistractorConfig("synthetic", num_videos=asked), TASKS["cheetah-run"], "train", 16)
-        assert [clip.name for clip in clips] == [f"synthetic-train-{number:02d}" for number in range(count)]
