@@ -9,14 +9,15 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import torch
 import yaml
 from checkout import ROOT
-from research import FAST, TINY, parsed, python, result
+from research import FAST, parsed, python, result
 
 import export_latents
 import make_dataset
 import masklam
-from common.cli import UserError, write_arrays
+from common.cli import UserError, atomic_path, write_arrays
 
 pytestmark = pytest.mark.slow
 
@@ -78,22 +79,18 @@ def test_batch_of_one(case):
     assert not Path("runs").exists()
 
 
-def test_checkpoint_does_not_fit(case):
-    case("first_day")
-    limit = "import resource, runpy; resource.setrlimit(resource.RLIMIT_FSIZE, (409_600, 409_600))"
-    program = f"{limit}; runpy.run_module('masklam', run_name='__main__', alter_sys=True)"
-    error = process("-c", program, *TINY.split(), "--variant", "a").stderr
-    assert "Traceback" not in error and "a/seed1/lam.pt cannot be written (File too large)" in error
-    python(f"masklam.py {TINY} --variant a")
-    assert "trained" in result("a")
+def save_with_torch(path, arrays):
+    with atomic_path(path) as temporary, open(temporary, "wb") as file:
+        torch.save({name: torch.tensor(array) for name, array in arrays.items()}, file)
 
 
-def test_a_shard_does_not_fit(tmp_path):
+@pytest.mark.parametrize("write", [write_arrays, save_with_torch])
+def test_a_file_that_does_not_fit_is_named_and_left_out(write, tmp_path):
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, limits[1]))
     try:
         with pytest.raises(UserError, match=r"a\.h5 cannot be written \(File too large\)"):
-            write_arrays(tmp_path / "a.h5", {"x": np.ones(1 << 20)})
+            write(tmp_path / "a.h5", {"x": np.ones(1 << 20)})
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
     assert not list(tmp_path.iterdir())

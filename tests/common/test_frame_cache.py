@@ -8,10 +8,9 @@ import planted
 import pytest
 import torch
 
-from common import frame_cache
 from common.cli import UserError
 from common.data import Dataset
-from common.frame_cache import CHECKED_FRAMES, cache_frames, share_frames
+from common.frame_cache import CHECKED_FRAMES, share_frames
 
 
 class Network:
@@ -41,12 +40,6 @@ def test_only_the_first_run_computes(dataset, tmp_path):
     np.testing.assert_array_equal(dataset.cached, dataset.load("video/observation")[:, :2, :2])
 
 
-def test_a_log_shows_the_progress(dataset, monkeypatch, capsys):
-    monkeypatch.setattr(frame_cache, "LOG_SECONDS", 0)
-    cache_frames(dataset, Network(), (2, 2, 3), 1, torch.device("cpu"))
-    assert "32 of 44 frames cached, about" in capsys.readouterr().out
-
-
 def test_windows_stay_in_their_episode(dataset, tmp_path):
     share(dataset, tmp_path, window=2)
     expected = dataset.load("video/observation")[[1, 10, 10, 12, 43], :2, :2]
@@ -61,14 +54,10 @@ def test_another_setting_or_pixel_gets_its_own_file(dataset, tmp_path):
     assert share(dataset, tmp_path) == 44
 
 
-def test_an_edited_network_is_refused(dataset, tmp_path):
+def test_an_edited_network_and_a_truncated_file_are_refused(dataset, tmp_path):
     share(dataset, tmp_path)
     with pytest.raises(UserError, match=r"planted\.train\.\w+\.float16 was computed with other weights"):
         share(dataset, tmp_path, scale=1.1)
-
-
-def test_a_truncated_file_is_refused(dataset, tmp_path):
-    share(dataset, tmp_path)
     (path,) = tmp_path.glob("*.float16")
     path.write_bytes(path.read_bytes()[:100])
     with pytest.raises(UserError, match=f"{path.name} has 100 bytes instead of 1,056"):

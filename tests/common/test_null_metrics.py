@@ -38,11 +38,6 @@ def test_the_open_loop_error_of_pairs_takes_all_transitions(tmp_path):
     assert (broken["open_loop"], broken["open_loop_reason"]) == (None, "the model's outputs are not finite")
 
 
-def test_no_result_holds_nan():
-    cleaned = without_nan({"a": 1.0, "b": np.inf, "c": [0.5, np.nan]})
-    assert cleaned == {"a": 1.0, "b": None, "c": None, "b_reason": "it is not finite", "c_reason": "it is not finite"}
-
-
 def test_a_run_on_pairs_with_constant_actions(tmp_path, real_figures, capsys):
     import_pairs(tmp_path, np.full((10, 2), 0.3))
     updates = "--lam-updates 2 --policy-updates 2 --decoder-updates 2 --batch-size 4 --num-labels 4 --no-compile"
@@ -54,4 +49,5 @@ def test_a_run_on_pairs_with_constant_actions(tmp_path, real_figures, capsys):
     json.dumps([result["untrained"], result["trained"], result["policy-4"]], allow_nan=False)
     assert [result["trained"]["nmse"], result["trained"]["nmse_without_future"]] == [None, None]
     assert result["policy-4"]["open_loop"] is None
+    assert without_nan({"a": [0.5, np.inf]}) == {"a": None, "a_reason": "it is not finite"}
     assert "was not measured: the actions of the test split do not vary" in compare([folder])
