@@ -29,6 +29,7 @@ from lamtools.experiments.paper import SUITES
 from lamtools.experiments.records import Line, describe, read_runs, run_folders
 from lamtools.experiments.reports import differences_from_record, preset_of, recorded
 from lamtools.experiments.rows import BASELINES, SWEEPS, choose_rows, name_rows
+from lamtools.robot.sources import escaped
 from trained.loading import find_run
 
 PICTURED = ("cheetah-run", "push")
@@ -77,6 +78,7 @@ class Page:
 
     def table(self, name: str, title: str, values: pd.DataFrame, index: list[str], columns: list[str]) -> None:
         stats = tables.statistics(values).drop(columns="episodes").rename(columns={"label": "method"})
+        stats = stats.assign(method=stats.method.map(escaped), task=stats.task.map(escaped))
         self.write(f"{name}.csv", stats.to_csv(index=False))
         for_paper = tables.pivot(values.assign(episodes=None), index, columns, with_paper=False)
         self.write(f"{name}.tex", tables.latex(for_paper, self.caption(title, values)))
@@ -103,6 +105,9 @@ def add_tables(page: Page, runs: pd.DataFrame) -> None:
     main = values[values.metric.isin(["nmse", performance]) & ~tables.is_in_a_mean(values)]
     if len(main):
         page.table("main-table", "Main results", main, ["label"], ["task", "metric"])
+        if absent := [label for label in values.label.unique() if not main.label.eq(label).any()]:
+            remark = f"Left out, since they lack a suite's task or these metrics: {'; '.join(absent)}."
+            page.sections[-1] += f"\n\n{tables.escape_markdown(remark)}"
         page.figure("main-table", plots.bars(main, page.caption("Main results", main)))
     suites = {env: suite for suite, envs in SUITES.items() for env in envs}
     suite = values.env.map(
@@ -198,9 +203,12 @@ def main(args: Args) -> None:
     validate_args(args)
     require_extra("figures", "tabulate")
     if args.compare:
-        runs, caption, warnings = rows_of([describe(find_run(run)) for run in args.compare], args)
+        folders = {folder.resolve(): folder for folder in map(find_run, args.compare)}  # patterns can overlap
+        runs, caption, warnings = rows_of([describe(folder) for folder in folders.values()], args)
         return print(tables.summary(runs, caption), *warnings, sep="\n\n")
     require_extra("figures", "jinja2", *["umap"] * args.model_figures)
+    if file := next((path for path in (args.out, *args.out.parents) if path.is_file()), None):
+        raise UserError(f"--out {args.out}: {file} is a file, and not a folder")
     overnight = Path("runs", OVERNIGHT.folder)
     runs_dir = args.runs_dir or (overnight if args.laptop and run_folders(overnight) else Path("runs"))
     wanted = "quick" if args.quick else "laptop" if args.laptop else ""

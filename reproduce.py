@@ -103,6 +103,8 @@ def chosen_experiments(args: Args) -> dict[str, Experiment]:
     chosen = {name: experiment for name, experiment in table.items() if name in names}
     if len({experiment.setup for experiment in chosen.values()}) > 1:
         raise UserError(f"{' and '.join(args.experiments)} have different datasets; run one after the other")
+    if not all(map(str.strip, args.methods)):
+        raise UserError("--methods: a row is empty")
     if args.methods and {"all", "claims"} & set(args.experiments):
         raise UserError("--methods: all and claims have their own rows; name another experiment")
     if "claims" in names and (unknown := set(args.env) - set(claims.TASKS)):
@@ -113,6 +115,8 @@ def chosen_experiments(args: Args) -> dict[str, Experiment]:
 def make_plan(args: Args, further: list[str]) -> Plan:
     experiments = list(chosen_experiments(args).values())
     setup, flags = experiments[0].setup, by_field(further)
+    if "seed" in flags:
+        raise UserError("--seed would give all runs the same seed; --seeds N runs the seeds 1 to N")
     if setup is PRESETS and args.backgrounds not in (None, "synthetic"):
         raise UserError(f"--backgrounds {args.backgrounds}: this experiment has the scripts' own synthetic backgrounds")
     flags["backgrounds"] = ["--backgrounds", args.backgrounds or ("synthetic" if setup is PRESETS else "davis")]

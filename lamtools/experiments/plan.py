@@ -6,6 +6,8 @@ import os
 import re
 import shlex
 import sys
+from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -85,6 +87,15 @@ def runs_of(experiment: Experiment, envs: list[str], methods: list[str], seeds: 
     return runs
 
 
+def check_variants(runs: Iterable[Run]) -> None:
+    """UserError if a --variant would put different runs into one folder."""
+    folders = Counter((flag_value(run.flags, "variant"), run.script, run.env, run.seed) for run in runs)
+    for (variant, script, env, _), count in folders.items():
+        if variant and count > 1:
+            cause = f"{count} different runs of {script} on {env} would share its folder"
+            raise UserError(f"--variant {variant}: {cause}; take a new --runs-dir instead")
+
+
 class Plan:
     """`data` has the steps that make what is missing, and `groups` has the runs, grouped by the step that they need.
 
@@ -109,6 +120,7 @@ class Plan:
             run.flags = run.flags | self.flags[run.script]
             name = self.name_of(run)
             self.runs[name] = max(self.runs.get(name, run), run, key=Run.reach)  # experiments can share a run
+        check_variants(self.runs.values())
         by_dataset: dict[tuple[str, bool], dict[str, Run]] = {}
         for name, run in self.runs.items():
             is_apart = setup is PRESETS and run.render == "clean"  # the presets' datasets have no clean render

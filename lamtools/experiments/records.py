@@ -48,6 +48,8 @@ def code_hash(folder: Path) -> str:
 def describe(folder: Path) -> Line:
     """The line of a run. UserError if it has neither a latent action model nor a policy yet."""
     result = read_json(folder / "result.json") if (folder / "result.json").exists() else {}
+    if not isinstance(result, dict) or (result and not {"script", "difference", "args"} <= result.keys()):
+        raise UserError(f"{folder / 'result.json'} is not the result of a run of this project")
     if not any(name == "trained" or re.fullmatch(r"policy-\d+", name) for name in result):
         raise UserError(f"{folder} has no finished latent action model or policy; run its command again")
     args, stored, stages = result["args"], read_json(folder / "args.json"), result.get("stages", {})
@@ -67,6 +69,7 @@ def describe(folder: Path) -> Line:
         for name in ("core_minutes", "converted_from", "external", "accepted_new_code")
         if name in result
     }
+    line |= {"lam_from": True} if "lam_from" in result else {}  # a record holds no paths
     line |= {name: value for name, value in result.items() if MEASURED.fullmatch(name)}
     for name, pattern in EVALUATIONS.items():
         if paths := sorted((output_folder(folder, for_writing=False) / "evaluations").glob(pattern)):

@@ -71,7 +71,7 @@ def start_row(line: Line) -> dict[str, Any]:
         **next((each for each in probes if each.get("branches") == 2000), probes[0] if probes else {}),
         **trained,
         "untrained": line.get("untrained", {}).get("nmse"),
-        "core_minutes": line.get("core_minutes"),
+        "core_minutes": None if "lam_from" in line else line.get("core_minutes"),  # it would lack stage 1
         "line": line,
         "method": line.get("method") or METHODS.get(line["script"], line["script"]),
         "masks": masks_of(line),
@@ -101,14 +101,18 @@ def note_versions(runs: list[dict], title: str, value: Callable[[Line], Any], ke
             run["notes"] += [f"{title} {1 + ranking.index(each)}"] if each != ranking[0] else []
 
 
+def suite_or_task(run: dict) -> str:
+    """The tasks over which a table may average: the run's suite, or its own task if the paper does not have it."""
+    return suite_of(run["env"]) if run["env"] in DCS + DMW else run["env"]
+
+
+def name_of(run: dict) -> tuple:
+    return run["method"], run["masks"], run["flags"], run["notes"], run["render"]
+
+
 def note_defaults(runs: list[dict]) -> None:
     """Notes the stored arguments that differ between runs of one name, whose script must have had other defaults."""
-
-    def name_and_suite(run: dict) -> tuple:
-        suite = suite_of(run["env"]) if run["env"] in DCS + DMW else run["env"]
-        return run["method"], run["masks"], run["flags"], run["notes"], run["render"], suite
-
-    for group in groups(runs, name_and_suite):
+    for group in groups(runs, lambda run: (name_of(run), suite_or_task(run))):
         names = {name for run in group for name in run["line"].get("args", {})} - {"seed", "mask_source"}
         for name in sorted(name for name in names if not name.endswith("_checkpoint")):
             known = [run for run in group if name in run["line"].get("args", {})]
@@ -119,13 +123,19 @@ def note_defaults(runs: list[dict]) -> None:
 
 
 def note_differences(runs: list[dict]) -> None:
-    """Adds notes, so that runs with other code, defaults, data or masks never share a row."""
+    """Adds notes, so that runs with other code, defaults, data, masks or pretrained weights never share a row.
+
+    Nor do two runs with one seed, which would count as two seeds.
+    """
 
     def frames(run: dict) -> tuple:
         return run["env"], run["render"], [flag for flag in run["flags"] if flag in ("--quick", "--laptop")]
 
     def dataset(line: Line) -> tuple:
         return dataset_settings(line), line["data"].get("clips")
+
+    def weights(line: Line) -> dict:
+        return {name: path for name, path in line.get("args", {}).items() if name.endswith("_checkpoint") and path}
 
     runs = [run for run in runs if not run["line"].get("is_control")]
     note_defaults(runs)
@@ -134,11 +144,13 @@ def note_differences(runs: list[dict]) -> None:
     note_versions(
         runs, "masks", lambda line: line["masks"], lambda run: (frames(run), run["masks"], dataset(run["line"]))
     )
+    note_versions(runs, "weights", weights, name_of)
+    note_versions(runs, "run", lambda line: line.get("folder"), lambda run: (name_of(run), run["env"], run["seed"]))
 
 
 def choose_policies(runs: list[dict]) -> None:
-    """Gives each run the metrics of its task's most common label budget, or else those of its own largest one."""
-    for group in groups(runs, lambda run: (run["env"], run["render"])):
+    """Gives each run the metrics of its suite's most common label budget, or else those of its own largest one."""
+    for group in groups(runs, lambda run: (suite_or_task(run), run["render"])):
         counts = Counter(labels for run in group for labels in run["policies"])
         usual = max(counts, key=lambda labels: (counts[labels], labels), default=0)
         for run in group:

@@ -179,7 +179,7 @@ def footnotes(runs: pd.DataFrame) -> list[str]:
         remarks = [run.get("warning"), *run["line"].get("dead", {}).values()]
         remarks += [f"{name} was not measured: {why}" for name, why in reasons.items() if isinstance(why, str)]
         if folder := run["line"].get("folder"):
-            versions = [note for note in run["notes"] if re.fullmatch(r"(code|dataset|masks) \d+", note)]
+            versions = [note for note in run["notes"] if re.fullmatch(r"(code|dataset|masks|weights|run) \d+", note)]
             remarks += [f"{note} is that of {folder}" for note in versions]
         if run["masks"] == "GT" and (run["method"] == "LinearLAM" or "--input-mask" in run["flags"]):
             remarks.append("it sees no background, so its background share is 0 by construction")

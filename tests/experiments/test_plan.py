@@ -239,3 +239,17 @@ def test_a_copy_of_a_method_gets_its_point_of_the_grid_and_probes_until_it_has_t
     run = re.search(r"evaluate\S* (\S+) --probes", plan(words)[-1])[1]
     write_json(Path(run, "evaluations/probes_branches=2000_x.json"), {"command": "python evaluate.py --probes"})
     assert "&&" not in plan(words)[-1]
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (["main-table", "--seed", "4"], "--seeds N"),
+        (["main-table", "--methods", ""], "a row is empty"),
+        (["main-table", "--variant", "v"], "2 different runs of masklam.py"),
+        (["latent-dim", "--variant", "v"], "12 different runs of masklam.py"),
+    ],
+)
+def test_a_plan_whose_runs_would_collide_or_have_no_script_is_refused(words, message):
+    with pytest.raises(UserError, match=message):
+        reproduce.make_plan(*reproduce.parse([*words, "--env", "cheetah-run"]))

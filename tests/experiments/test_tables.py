@@ -61,13 +61,14 @@ def test_meta_worlds_score_is_the_success_rate_also_in_stored_runs():
     assert scores.tolist() == pytest.approx([0.5, 1.0], 1e-4)
 
 
-def test_a_suites_mean_weighs_tasks_equally_and_needs_all_of_them():
+def test_a_suites_mean_weighs_tasks_equally_and_needs_all_of_them(capsys):
     for env, nmse in zip(DCS, (0.1, 0.2, 0.3, 0.6)):
         for seed in (1, 2, 3) if env == "cheetah-run" else (1,):
             write_run(RUNS, "masklam", env, "default", seed, nmse)
     write_run(RUNS, "lapo", "cheetah-run", "default", 1, 0.5)
     write_run(RUNS, "lapo", "walker-run", "default", 1, 0.5)
     assert figures()["mean"].to_dict() == {("MaskLAM", "Control Suite", "nmse"): pytest.approx(0.3)}
+    assert re.search(r"^Left out, .*: LAPO\.$", capsys.readouterr().out, re.MULTILINE)
 
 
 @pytest.mark.parametrize(
@@ -80,6 +81,9 @@ def test_a_suites_mean_weighs_tasks_equally_and_needs_all_of_them():
         ({"stored": {"data.sam masks": {"distilled": True, "seed": 2}}}, "mine (masks 2)"),
         ({"stored": {"data.sam masks": {}}}, "mine@SAM"),
         ({"args": {"batch_size": 8}}, "mine (batch-size=8)"),
+        ({"args": {"raft_checkpoint": "other.pth"}}, "mine (weights 2)"),
+        ({"accepted_new_code": True}, "mine (code changed during the run)"),
+        ({"lam_from": "runs/base"}, "mine"),
         ({"args": {"variant": "second try"}}, "mine (second try)"),
         ({"policies": {100: 0.1}}, "mine (100 labels)"),
         ({"dead": {"lam": "stage lam is dead"}}, "mine (dead)"),
@@ -90,6 +94,44 @@ def test_runs_that_differ_are_never_averaged(other, label):
         write_run(RUNS, "mine", "push", "mask-source=sam", seed, 0.1, **{"policies": {200: 0.1}} | options)
     first, second, third = labels(RUNS)
     assert first == second and third == label and (first == third) == (label == "mine")
+
+
+def test_a_suites_mean_does_not_mix_label_budgets():
+    for env, budget in zip(DCS, (4000, 4000, 4000, 100)):
+        write_run(RUNS, "masklam", env, "default", 1, 0.1, {budget: 0.5})
+    assert labels(RUNS) == ["MaskLAM", "MaskLAM", "MaskLAM (100 labels)", "MaskLAM"]
+
+
+def test_a_seed_counts_once(capsys):
+    first, second = (write_run(folder, "lapo", "push", "default", 1, 0.1) for folder in ("a", "b"))
+    make_figures.main(make_figures.Args(compare=[first, first.resolve(), second]))
+    out = capsys.readouterr().out
+    assert re.findall(r"^\| (LAPO.*?) +\|", out, re.MULTILINE) == ["LAPO", "LAPO (run 2)"] and "±" not in out
+
+
+def test_a_rows_cost_leaves_out_runs_that_took_their_stage_1_from_another():
+    whole = write_run(RUNS, "lapo", "push", "default", 1, 0.1, core_minutes=30.0)
+    partial = write_run(RUNS, "lapo", "push", "default", 2, 0.1, core_minutes=10.0, lam_from="runs/base")
+    assert squeezed(compare([whole, partial])).endswith("| 30.0 |")
+
+
+@pytest.mark.parametrize("text", ["[1]", '{"trained": {}}'])
+def test_a_foreign_result_is_left_out_by_name(text, capsys):
+    write_run(RUNS, "lapo", "push", "default", 1, 0.1)
+    (write_run(RUNS, "lapo", "push", "default", 2, 0.1) / "result.json").write_text(text)
+    assert labels(RUNS) == ["LAPO"] and "seed2/result.json is not the result" in capsys.readouterr().out
+
+
+def test_a_file_is_refused_as_the_folder_to_write_to():
+    write_run(RUNS, "lapo", "push", "default", 1, 0.1)
+    Path("taken").touch()
+    with pytest.raises(UserError, match="taken is a file"):
+        figures(out=Path("taken/figures"))
+
+
+def test_no_name_is_a_formula_in_a_spreadsheet():
+    write_run(RUNS, "=1+1", "@task", "default", 1, 0.1)
+    assert figures().index.tolist() == [("'=1+1", "'@task", "nmse")]
 
 
 def test_rows_show_their_masks_unless_all_have_the_same():
