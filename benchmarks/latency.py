@@ -42,12 +42,13 @@ class Args:
 
 
 def demonstration(controller: Controller) -> list[np.ndarray]:
-    options = {"masks": False, "quality": "draft", "image_size": demo.IMAGE_SIZE, "max_steps": 60}
+    steps = 60
+    options = {"masks": False, "quality": "draft", "image_size": demo.IMAGE_SIZE, "max_steps": steps}
     backgrounds = DistractorConfig(backgrounds="synthetic")
     env = make_env(demo.TASK, renders=("distractor",), distractors=backgrounds, **options)  # type: ignore[arg-type]
     with contextlib.closing(env):
         frames = [env.reset(seed=0)[0]["distractor/observation"]]
-        while len(frames) < env.max_steps:
+        while len(frames) < steps:
             frames.append(env.step(controller(frames[-1]))[0]["distractor/observation"])
     return frames
 
