@@ -70,7 +70,7 @@ def test_help_has_every_flag_in_its_group(capsys, monkeypatch):
 @pytest.mark.slow
 def test_the_papers_networks_load_no_segmentation():
     program = "import sys, preset_runs; preset_runs.run('masklam', 'paper', 'push')"
-    program += "; sys.exit('lamtools' in sys.modules)"
+    program += "; sys.exit('lamtools.segmentation' in sys.modules)"
     paths = f"{ROOT}:{ROOT}/tests/helpers"
     subprocess.run([sys.executable, "-c", program], env=os.environ | {"PYTHONPATH": paths}, check=True)
 

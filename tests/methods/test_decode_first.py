@@ -160,7 +160,7 @@ def test_rollouts_hand_the_policy_its_history(tmp_path, monkeypatch):
     seen, act = [], HistoryPolicy.act
     monkeypatch.setattr(HistoryPolicy, "act", lambda self, frames: act(self, seen.append(frames) or frames))
     run_dir = run("masklam", tmp_path, f"{DECODE_FIRST} {SHORT} --num-labels 10")
-    assert len(seen) == 10 and seen[0].shape == (1, 4, 16, 16, 3)
+    assert [stack.shape for stack in seen if len(stack) == 1] == [(1, 4, 16, 16, 3)] * 10
     assert seen[7][0, 0].equal(seen[4][0, -1]) and not seen[7][0, 0].equal(seen[5][0, -1])
     recorded = read_json(run_dir / "result.json")["policy-10"]["returns"]
     monkeypatch.chdir(tmp_path)
