@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
+from collections.abc import Iterator
 from contextvars import ContextVar
 
 import torch
@@ -12,7 +14,7 @@ from common.cli import UserError
 from common.preflight import suitable_cuda, torch_index
 from common.system import cpu_count, cpu_name, keep_freed_memory
 
-# False while a run is loaded into another program: the networks of saved scripts may call `get_device`.
+# False while a run is loaded into another program: the networks of its script may call `get_device`.
 OWNS_PROCESS = ContextVar("owns_process", default=True)
 
 
@@ -29,6 +31,17 @@ def get_device(name: str) -> torch.device:
         if device.type == "cuda" and device.index is not None:
             torch.cuda.set_device(device)  # memory statistics and pinned memory use the current device
     return device
+
+
+@contextlib.contextmanager
+def at_most_threads(count: int) -> Iterator[None]:
+    """Within it, torch leaves the other cores to other processes. Its idle threads would spin on them."""
+    before = torch.get_num_threads()
+    torch.set_num_threads(max(1, min(before, count)))
+    try:
+        yield
+    finally:
+        torch.set_num_threads(before)
 
 
 def choose_device(name: str) -> torch.device:

@@ -17,9 +17,9 @@ from tqdm import tqdm
 
 from common.cli import UserError, in_worker, watching_workers, without_main
 from common.data import NO_LABELS, Batch, Dataset, ordered
-from common.device import autocast
+from common.device import at_most_threads, autocast
 from common.masks import unpack_masks
-from common.system import call_in_worker
+from common.system import call_in_worker, cpu_count
 from common.tasks import TASKS
 
 SEED = 0xE7A1  # of the evaluation episodes: the same for all methods and training seeds, and no data set has it
@@ -322,7 +322,7 @@ def rollout(
     returns, successes = [], []
     filmed: list[list[np.ndarray]] = [[] for _ in range(min(count, VIDEO_EPISODES) if video else 0)]
     torch.cuda.empty_cache()  # each environment's OpenGL context needs GPU memory that training has left cached
-    with simulators(make, num_envs) as envs:
+    with simulators(make, num_envs) as envs, at_most_threads(cpu_count() - num_envs):
         for first in tqdm(range(0, count, num_envs), "rollouts", unit="batch", disable=None):
             seeds = [episode_seed(first + i, getattr(args, "eval_seed", 0)) for i in range(num_envs)]
             observation, _ = envs.reset(seed=seeds)

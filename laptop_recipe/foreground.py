@@ -108,7 +108,6 @@ class Foreground(nn.Module):
         # A placeholder for the weights of `fit` or a checkpoint. Orthogonal initialization fails on channels-last ones.
         self.segmenter = Student(image_size=0).to(memory_format=torch.contiguous_format)  # type: ignore[call-overload]
         self.register_buffer("scenery", torch.zeros(COLOR_BINS))
-        self.last = torch.empty(0), torch.empty(0)  # frames that were segmented, and their masks
 
     def fit(self, dataset: Dataset, saved: Path, updates: int | None) -> Dataset:
         """Learns from a train split. Returns it with the masks that the segmenter will give in rollouts.
@@ -132,17 +131,15 @@ class Foreground(nn.Module):
         self.segmenter = load_student(distilled or saved, self.scenery.device)
         return dataset if distilled else with_saved_masks(saved, dataset, self.scenery.device)
 
+    @functools.cached_property
+    def frozen_segmenter(self) -> Student:
+        """A faster copy, which is made for the first rollout: by then the segmenter has its weights and its device."""
+        return self.segmenter.frozen()
+
     @torch.no_grad()
     def segment(self, frames: Tensor) -> Tensor:
-        """Clips (B, F, H, W, 3) to masks (B, F, H, W, 1). In a rollout only the newest frames are segmented."""
-        before, masks = self.last
-        is_alike = (before.shape, before.device) == (frames.shape, frames.device)
-        is_next_step = is_alike and before[:, 1:].equal(frames[:, :-1])
-        new = frames[:, -1:] if is_next_step else frames
-        logits = self.segmenter(normalise(new).flatten(0, 1)).view(*new.shape[:-1], 1)
-        masks = torch.cat([masks[:, 1:], logits > 0], dim=1) if is_next_step else logits > 0
-        self.last = frames.clone(), masks
-        return masks
+        """Clips (B, F, H, W, 3) to masks (B, F, H, W, 1)."""
+        return self.frozen_segmenter(normalise(frames).flatten(0, 1)).view(*frames.shape[:-1], 1) > 0
 
     def forward(self, frames: Tensor, box: list[int]) -> Tensor:
         """Clips, uint8 (B, F, H, W, 3), to the box (B, F, 4, height, width). A fourth channel holds known masks."""

@@ -19,7 +19,7 @@ from common.data import Dataset
 from common.masks import unpack_masks
 from common.sim.distractors import DistractorConfig
 from common.sim.envs import make_env
-from laptop_recipe import cloning, flags, levelling
+from laptop_recipe import cloning, flags, levelling, policy
 from laptop_recipe.foreground import color_bins
 from trained.control import Controller
 
@@ -126,7 +126,7 @@ def test_frames_stay_as_they_are_and_a_line_says_why(rolled, data_dir, tmp_path,
 def test_the_decoder_and_the_policy_see_levelled_frames_and_stage_1_does_not(rolled, tmp_path):
     words = f"{tiny_runs.MOTION} --decode-first --lam-updates 2 --decoder-updates 2 --probe-size 4 --level-frames"
     with (
-        mock.patch("laptop_recipe.policy.Latents", wraps=cloning.Latents) as latents,
+        mock.patch("laptop_recipe.policy.Latents", wraps=policy.Latents) as latents,
         mock.patch.object(masklam, "Probes", wraps=masklam.Probes) as stage_1,
         mock.patch.object(levelling, "rotate", wraps=levelling.rotate) as rotate,
     ):

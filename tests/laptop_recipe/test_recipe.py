@@ -18,7 +18,7 @@ from common.cli import read_json
 from common.data import Dataset
 from common.run import read_metrics
 
-GOLDEN = Path(__file__).with_name("golden_losses.json")  # as a304826 computes them
+GOLDEN = Path(__file__).with_name("golden_losses.json")
 UNTUNED = {  # the flags with which they were recorded
     "masklam": "--idm-mask --lam-lr 0.003 --lam-weight-decay None",
     "laom_labels": "--lam-lr 0.006 --lam-weight-decay 1 --max-offset 1",

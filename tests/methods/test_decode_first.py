@@ -24,6 +24,7 @@ from common.command import parse_command
 from common.data import Dataset
 from common.run import difference
 from laptop_recipe import cloning
+from laptop_recipe.latents import Latents
 from laptop_recipe.policy import HistoryPolicy
 from trained.control import Controller
 from trained.inference import TrainedRun
@@ -222,9 +223,29 @@ def test_a_batch_of_one_frame_gets_a_second_for_batch_norm(data_dir):
 def test_the_decoders_context_stays_in_the_episode(data_dir):
     dataset = Dataset(data_dir, "planted", "train")
     dataset.rows["t"] = np.arange(dataset.shard_start[-1])[:, None]
-    latents = cloning.Latents(lambda batch: batch["t"], dataset, ["t"], CPU)
+    latents = Latents(lambda batch: batch["t"], dataset, ["t"], CPU)
     expected = [[21, 23, 24, 24, 24, 24], [26, 26, 26, 27, 28, 30], [37, 39, 40, 41, 42, 44]]
     assert latents.around(np.array([24, 26, 40])).tolist() == expected
+
+
+@pytest.mark.parametrize("offset", [1, 4])
+@pytest.mark.parametrize("edit", ["", "infer", "inputs"])
+def test_latents_encode_each_frame_once_unless_a_copy_does_more_than_its_idm(edit, offset, data_dir):
+    dataset, args = Dataset(data_dir, "planted", "train"), masklam.defaults("planted", False, True)
+    model, counts = masklam.LatentActionModel(args, 32, 2).eval(), []
+
+    def inputs(batch):
+        window = masklam.model_inputs(batch, args)
+        return window - window[:, 2:3] if edit == "inputs" else window
+
+    def infer(batch):
+        return model.infer(inputs(batch)) * (2 if edit == "infer" else 1)
+
+    expected = Latents(infer, dataset, masklam.FIELDS, CPU, offset).z
+    model.idm[0].register_forward_hook(lambda module, inputs, output: counts.append(len(output)))
+    z = Latents(infer, dataset, masklam.FIELDS, CPU, offset, model, inputs).z
+    torch.testing.assert_close(z, expected, atol=1e-4, rtol=0)
+    assert (sum(counts) < 3 * len(z)) == (not edit)
 
 
 def test_the_region_holds_the_agent_but_not_a_stray_mask(tmp_path):

@@ -19,6 +19,8 @@ from common.masks import iou
 from lamtools.segmentation.student import Student, save_student
 from laptop_recipe import cloning
 from laptop_recipe.foreground import Foreground, with_masks_of
+from laptop_recipe.latents import Latents
+from laptop_recipe.policy import HistoryPolicy
 from trained.control import Controller
 from trained.inference import TrainedRun
 
@@ -78,7 +80,7 @@ def test_it_sees_the_agent_and_the_floor_but_not_the_sky(finished, scenes):
     segmented = foreground.fit(dataset, finished / "segmenter.pt", None)
     index = np.arange(104)[None]
     frames = dataset.read("frames", index)
-    known = cloning.policy_frames(segmented, index, masklam.Args(policy_mask=True))
+    known = cloning.with_masks(segmented, index)
     seen = foreground(known, [0, 0, 16, 16])[0].movedim(1, -1)
     is_agent, is_floor = known[0, ..., 3].bool(), (frames[0] == torch.tensor(FLOOR)).all(-1)
     true = np.unpackbits(dataset.read("masks", index).numpy(), axis=-1).reshape(-1, 16, 16).astype(bool)
@@ -119,17 +121,46 @@ def test_distilled_masks_bring_their_student(is_relit, tmp_path):
     assert is_the_students != is_relit and (run_dir / "segmenter.pt").exists() == is_relit
 
 
-def test_a_rollout_segments_each_frame_once():
+def test_a_rollout_encodes_each_frame_once():
     torch.manual_seed(0)
-    foreground, counts = Foreground().eval(), []
-    foreground.segmenter = torch.nn.Conv2d(3, 1, 1, bias=False)
-    foreground.segmenter.weight.data = torch.tensor([1.0, 0, 0]).view(1, 3, 1, 1)
-    foreground.segmenter.register_forward_hook(lambda module, inputs, output: counts.append(len(output)))
-    video, window = torch.randint(256, (2, 12, 8, 8, 3), dtype=torch.uint8), torch.empty(2, 4, 8, 8, 3).byte()
+    args = masklam.Args(history=4, policy_mask=True, level_frames=True, encoder="patch", policy_scale=1)
+    policy, counts = HistoryPolicy(args, [0, 0, 16, 16], 2, masklam.ActionDecoder).eval(), []
+    torch.nn.init.constant_(policy.foreground.segmenter.head.bias, 100)  # so that it sees everything
+    video, window = torch.randint(256, (2, 12, 16, 16, 3), dtype=torch.uint8), torch.empty(2, 4, 16, 16, 3).byte()
+    expected = policy(video).detach()
+    policy.encoder.register_forward_hook(lambda module, inputs, output: counts.append(len(output)))
     for start in (0, 1, 2, 7, 8):  # the jump is a new episode
         window[:] = video[:, start : start + 4]  # a caller may reuse its buffer
-        assert foreground.segment(window).equal(window[..., :1] > 127)
+        torch.testing.assert_close(policy.act(window), expected[:, start], atol=1e-4, rtol=0)
     assert counts == [8, 2, 2, 8, 2]
+
+
+def test_training_prepares_each_frame_once_and_sees_what_a_rollout_sees(scenes, tmp_path, monkeypatch):
+    prepare, seen = HistoryPolicy.prepare, []
+
+    def noting(self, frames):
+        seen.extend([frames.shape[:2].numel()] if frames.shape[-1] == 4 else [])
+        return prepare(self, frames)
+
+    monkeypatch.setattr(HistoryPolicy, "prepare", noting)
+    with mock.patch("common.run.outputs.store"):
+        run_dir = clone(tmp_path, scenes, "--policy-updates 60")
+    dataset = Dataset(scenes, "planted", "train")
+    assert sum(seen) == dataset.shard_start[-1] + 1  # the first frame also tells the shape
+
+    policy, index = Controller(run_dir, "cpu")._act.network, np.array([[0, 700, 27]])
+    stored = cloning.prepared(policy.prepare, dataset, tmp_path, CPU).read("frames", index)
+    torch.testing.assert_close(cloning.from_bytes(stored), policy.prepare(cloning.with_masks(dataset, index)))
+    with pytest.raises(UserError, match="values from 0 to 1"):
+        cloning.prepared(lambda frames: policy.prepare(frames) - 0.5, dataset, tmp_path, CPU)
+
+
+def test_a_shift_of_prepared_inputs_does_not_bring_the_floor_to_the_top(scenes):
+    dataset = Dataset(scenes, "planted", "train")
+    for policy_mask in (False, True):
+        args = masklam.Args(history=1, clip_steps=1, policy_shift=1, batch_size=50, policy_mask=policy_mask)
+        frames = next(cloning.clips(dataset, dataset.rows["action"], args, CPU, start=0))["frames"]
+        assert (frames[:, 0, 0] == torch.tensor(FLOOR)).all(-1).any() != policy_mask
 
 
 def test_frozen_codes_and_nearby_actions_stay_in_their_episode(data_dir):
@@ -181,7 +212,7 @@ def test_the_decoders_censored_loss_ignores_overshooting(is_censored, data_dir):
         losses.append(loss({"z": next(batches(start=0))["z"], "action": torch.ones(args.batch_size, 2)})["loss"])
 
     losses, dataset = [], Dataset(data_dir, "planted", "train")
-    latents = cloning.Latents(lambda batch: batch["action"], dataset, ["action"], CPU)
+    latents = Latents(lambda batch: batch["action"], dataset, ["action"], CPU)
     stages = masklam.recipe.stages(Overshoot, masklam.orthogonal_init, train, masklam.decoder_loss)
     stages.decode_videos(mock.Mock(), masklam.Args(censored_loss=is_censored), 50, latents, latents)
     assert losses == [0 if is_censored else 4]
