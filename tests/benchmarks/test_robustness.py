@@ -3,7 +3,7 @@
 import pytest
 from pose_code import pose_code_only
 
-from benchmarks import latency, robustness
+from benchmarks import robustness
 from common.cli import read_json
 from common.data import Dataset
 
@@ -28,9 +28,3 @@ def test_without_alignment_a_changed_camera_turns_success_into_failure(tmp_path)
     robustness.main(args)
     unchanged, changed = (row["success_rate"] for row in read_json(args.record).values())
     assert unchanged > changed
-
-
-@pytest.mark.slow
-def test_latency(tmp_path):
-    latency.main(latency.Args(episodes=1, record=tmp_path / "record.json"))
-    assert read_json(tmp_path / "record.json")["milliseconds"].keys() == {"not aligned", "unmoved", "all changes"}

@@ -14,7 +14,7 @@ from pose_code import pose_code_only
 import keypoint_policy
 import label_actions
 from baselines import masked_idm
-from benchmarks import laptop_idm, many_labels
+from benchmarks import laptop_idm
 from common import action_files
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
@@ -298,12 +298,3 @@ def test_noise_in_the_code_hardly_shrinks_slow_actions(args, monkeypatch):
     assert gain() > 0.7
     monkeypatch.setattr(label_actions, "FAST_WEIGHT", 1)  # plain least squares
     assert gain() < 0.55
-
-
-def test_the_scale_benchmark_repeats_the_train_split_and_leaves_stored_actions_alone(args, tmp_path):
-    label_actions.main(args)
-    small = Dataset(args.data_dir, args.env, "train")
-    many_labels.repeat(small, tmp_path / "large" / args.env, 3)
-    large = Dataset(tmp_path / "large", args.env, "train")
-    np.testing.assert_array_equal(large.rows["action"], np.tile(small.rows["action"], (3, 1)))
-    assert not list((tmp_path / "large").rglob("*actions-*"))

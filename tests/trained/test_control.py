@@ -1,5 +1,6 @@
 """From recordings to a policy object in a control loop."""
 
+import contextlib
 import os
 import shutil
 import subprocess
@@ -18,10 +19,12 @@ from checkout import ROOT
 
 import make_dataset
 from baselines.supervised import Policy
-from benchmarks import latency, robustness
+from benchmarks import demo, robustness
 from benchmarks.changes import Change
 from common.cli import UserError, read_json, write_json
 from common.data import Dataset
+from common.sim.distractors import DistractorConfig
+from common.sim.envs import make_env
 from trained.control import Controller
 from trained.inference import TrainedRun
 from trained.loading import load_weights
@@ -139,6 +142,8 @@ def test_loading_touches_no_global_setting(folder):
     program = f"""
 from unittest import mock
 import torch
+from common.sim.distractors import DistractorConfig
+from common.sim.envs import make_env
 from trained.control import Controller
 from trained.inference import TrainedRun
 
@@ -164,7 +169,14 @@ for precision in ("none", "tf32"):
 def shipped(tmp_path_factory):
     """The folder of the shipped push policy, and frames of an episode that it played."""
     folder = robustness.shipped_run(tmp_path_factory.mktemp("shipped"))
-    return folder, latency.demonstration(Controller(folder, align=False))[::6]
+    controller, steps = Controller(folder, align=False), 60
+    options = {"masks": False, "quality": "draft", "image_size": demo.IMAGE_SIZE, "max_steps": steps}
+    env = make_env(demo.TASK, renders=("distractor",), distractors=DistractorConfig(backgrounds="synthetic"), **options)
+    with contextlib.closing(env):
+        frames = [env.reset(seed=0)[0]["distractor/observation"]]
+        while len(frames) < steps:
+            frames.append(env.step(controller(frames[-1]))[0]["distractor/observation"])
+    return folder, frames[::6]
 
 
 def test_a_released_policy_acts_as_before_on_unchanged_frames(shipped):
