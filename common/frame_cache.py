@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from typing import Literal
 
 import numpy as np
 import torch
@@ -122,19 +123,49 @@ def stored_outputs(
     checked = dataset.some(CHECKED_FRAMES)
     expected = np.concatenate(list(compute(checked))).astype(np.float32)
     shape = (int(dataset.shard_start[-1]), *expected.shape[1:])
-    size = 2 * math.prod(shape)
-    advice = f"delete it, or use another {flag}"
+    stored = mapped(path, compute(np.arange(shape[0])), np.dtype(np.float16), shape, flag)
+    if not np.linalg.norm(stored[checked] - expected) <= TOLERANCE * np.linalg.norm(expected):
+        raise UserError(f"{path} was computed with other weights, code or precision; delete it, or use another {flag}")
+    return stored
+
+
+def kept_outputs(
+    compute: Callable[[np.ndarray], Tensor], t: np.ndarray, inputs: Tensor, prefix: Path, flag: str
+) -> Tensor:
+    """Exactly `compute(t)`, from a file that the first run writes while others wait. inputs: all that it reads.
+
+    The file is named after the inputs and a few outputs, so other settings, weights, code or rounding get their own.
+    """
+    sample = compute(t[:: -(-len(t) // CHECKED_FRAMES)]).numpy()
+    digest = hashlib.sha256(inputs.numpy().data)
+    digest.update(sample.data)
+    path = prefix.with_name(f"{prefix.name}.{digest.hexdigest()[:16]}.{sample.dtype}")
+
+    def rows() -> Iterator[np.ndarray]:
+        yield from compute(t).numpy()
+
+    shape = (len(t), *sample.shape[1:])
+    return torch.from_numpy(mapped(path, rows(), sample.dtype, shape, flag, mode="c"))  # torch wants it writable
+
+
+def mapped(
+    path: Path,
+    parts: Iterator[np.ndarray],
+    dtype: np.dtype,
+    shape: tuple[int, ...],
+    flag: str,
+    mode: Literal["r", "c"] = "r",
+) -> np.ndarray:
+    """The array in a file. If that is missing, it is written from `parts` first."""
+    size = dtype.itemsize * math.prod(shape)
     try:
         if not path.exists():
-            write_once(path, compute(np.arange(shape[0])), size, flag)
-        if path.stat().st_size != size:
-            raise UserError(f"{path} has {path.stat().st_size:,} bytes instead of {size:,}; {advice}")
-        stored = np.memmap(path, np.float16, "r", shape=shape)
+            write_once(path, parts, size, flag)
+        if (stored := path.stat().st_size) != size:
+            raise UserError(f"{path} has {stored:,} bytes instead of {size:,}; delete it, or use another {flag}")
+        return np.memmap(path, dtype, mode, shape=shape)
     except OSError as error:
         raise UserError(f"{path} does not open ({error.strerror}); use another {flag}") from error
-    if not np.linalg.norm(stored[checked] - expected) <= TOLERANCE * np.linalg.norm(expected):
-        raise UserError(f"{path} was computed with other weights, code or precision; {advice}")
-    return stored
 
 
 def write_once(path: Path, parts: Iterator[np.ndarray], size: int, flag: str = "--shared-cache-dir") -> None:

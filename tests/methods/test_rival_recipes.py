@@ -17,6 +17,7 @@ import laom_labels
 import lapo_slots
 from common.cli import UserError
 from common.data import Dataset
+from common.frame_cache import CHECKED_FRAMES
 from common.run import shrink_default_budgets
 from trained.inference import TrainedRun
 
@@ -113,18 +114,38 @@ def test_laom_with_frame_codes_fits_its_labels(train_set):
     assert losses[-1] < 0.1 * losses[0]
 
 
-def test_laof_computes_each_flow_once_and_resumes_with_the_same_batches(train_set):
-    args, model = build(laof, flow_transitions=12, device="cpu", batch_size=8, lam_size=16)
+def test_laof_computes_each_flow_once_and_resumes_with_the_same_batches(train_set, tmp_path):
+    args, model = build(laof, flow_transitions=24, device="cpu", batch_size=8, lam_size=16, runs_dir=tmp_path)
     model.raft = (Difference(),)
     batches = laof.flow_batches(model, train_set, args, start=0)
     *_, third = (next(batches) for _ in range(3))
-    assert model.raft[0].pairs == 12
     cached = laof.lam_loss(model, third, args)
-    assert model.raft[0].pairs == 12
+    assert model.raft[0].pairs == 24 + CHECKED_FRAMES
     direct = laof.lam_loss(model, third | {"flow": laof.target_flow(model, third, args)}, args)
-    torch.testing.assert_close(cached, direct)
+    torch.testing.assert_close(cached, direct, rtol=0, atol=0)
     torch.testing.assert_close(direct["loss"], direct["frame_loss"] + 100 * direct["flow_loss"])
-    torch.testing.assert_close(next(laof.flow_batches(model, train_set, args, start=2)), third)
+
+    model.raft = (Difference(),)
+    torch.testing.assert_close(next(laof.flow_batches(model, train_set, args, start=2)), third, rtol=0, atol=0)
+    next(laof.flow_batches(model, train_set, replace(args, seed=2), start=0))
+    assert model.raft[0].pairs == 2 * CHECKED_FRAMES
+
+
+def test_a_slightly_different_flow_and_other_frames_get_files_of_their_own(train_set, tmp_path):
+    args, model = build(laof, flow_transitions=24, device="cpu", batch_size=64, flow_scale=1, runs_dir=tmp_path)
+    model.raft = (Difference(),)
+
+    def check(args):
+        batch = next(laof.flow_batches(model, train_set, args, start=0))
+        torch.testing.assert_close(batch["flow"], laof.target_flow(model, batch, args))
+
+    check(args)
+    check(replace(args, flow_scale=1.01))
+    shard, unchecked = train_set.shards[0], train_set.some(24)[1]
+    shard["video/observation"] = shard["video/observation"].copy()
+    shard["video/observation"][unchecked] = 0
+    check(args)
+    assert len([*tmp_path.glob("cache/planted.flow.*")]) == 3
 
 
 @pytest.mark.parametrize(("raft_size", "sees_detail"), [(256, True), (128, False)])
