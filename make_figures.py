@@ -17,6 +17,7 @@ from typing import Any
 from urllib.parse import quote
 
 import pandas as pd
+from matplotlib import pyplot as plt
 
 from common import pictures
 from common.arguments import parse_flags, validate_args
@@ -185,7 +186,7 @@ def rows_of(lines: list[Line], args: Args) -> tuple[pd.DataFrame, str, list[str]
 def write_page(folder: Path, lines: list[Line], args: Args) -> None:
     runs, caption, warnings = rows_of(lines, args)
     page = Page(folder, caption)
-    with pictures.plt.rc_context({"text.parse_math": False, "pdf.fonttype": 42}):  # a $ in a name starts no formula
+    with plt.rc_context({"text.parse_math": False, "pdf.fonttype": 42}):  # a $ in a name starts no formula
         add_tables(page, runs if args.rows else runs[~is_swept(runs)])
         add_sweeps(page, runs)
         if args.model_figures:

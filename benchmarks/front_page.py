@@ -15,12 +15,12 @@ from pathlib import Path
 
 import numpy as np
 import torch
+from matplotlib import pyplot as plt
 
 from benchmarks import animation
 from common.arguments import parse_flags
 from common.cli import UserError
 from common.evaluation import episode_seed
-from common.pictures import plt
 from common.sim.envs import make_test_env
 from lamtools.experiments.model_figures import eigen_cam
 from trained.control import Controller

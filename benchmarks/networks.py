@@ -18,6 +18,8 @@ from dataclasses import dataclass
 from itertools import cycle
 from pathlib import Path
 
+from matplotlib import pyplot as plt
+
 from common import pictures
 from common.arguments import parse_flags
 from lamtools.experiments.paper import NUMBERS
@@ -46,7 +48,7 @@ def name_of(run: Line) -> str:
 
 def draw(record: list[Line], path: Path) -> None:
     paper = NUMBERS["nmse"]["dcs"]["distractor"]
-    figure, axis = pictures.plt.subplots(figsize=(10, 5), layout="constrained")
+    figure, axis = plt.subplots(figsize=(10, 5), layout="constrained")
     shown = []  # in the legend
     for place, run in enumerate((run for run in record if not run.get("is_control")), start=-2):
         name = name_of(run)

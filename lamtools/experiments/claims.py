@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import numpy as np
 import pandas as pd
-from scipy import stats
+import scipy  # it loads scipy.stats, which takes a second, only when that is used
 
 from lamtools.experiments.paper import suite_of
 
@@ -173,7 +173,7 @@ def judge(runs: pd.DataFrame, comparison: Comparison, env: str) -> tuple[Interva
         return None, "not tested"
     low = high = np.nan
     if min(len(ours), len(other)) > 1:
-        low, high = stats.ttest_ind(ours, other, equal_var=False).confidence_interval()
+        low, high = scipy.stats.ttest_ind(ours, other, equal_var=False).confidence_interval()
     interval = Interval(low, float(np.mean(ours) - np.mean(other)), high)
     if comparison.labels:
         holds, fails = interval.low > comparison.bound, interval.high < comparison.bound

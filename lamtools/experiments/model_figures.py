@@ -12,6 +12,7 @@ from typing import Any
 import pandas as pd
 import torch
 import torch.nn.functional as F
+from matplotlib import pyplot as plt
 from torch import Tensor, nn
 
 from common import evaluation, pictures
@@ -54,7 +55,7 @@ def umap_plots(picture: Picture, env: str, runs: pd.DataFrame, data_dir: Path | 
         return
     columns = min(6, test_set.meta["action_dim"])
     size = (1.8 * columns + 1, 1.8 * len(places) + 0.5)
-    figure, axes = pictures.plt.subplots(len(places), columns, figsize=size, squeeze=False, layout="constrained")
+    figure, axes = plt.subplots(len(places), columns, figsize=size, squeeze=False, layout="constrained")
     for row, (method, (place, action)) in zip(axes, places.items()):
         row[0].set_ylabel(method, fontsize=8)
         for dimension, axis in enumerate(row):
@@ -95,7 +96,7 @@ def strips(picture: Picture, name: str, runs: pd.DataFrame, data_dir: Path | Non
                 predicted[f"o(t+1)\n{method}" if predicted else "o(t+1)"] = following
             predicted[method] = prediction
             saliency = eigen_cam(model, module.model_inputs(batch, args))
-            colours = pictures.plt.get_cmap("jet")(saliency.numpy())[..., :3]
+            colours = plt.get_cmap("jet")(saliency.numpy())[..., :3]
             looks |= {"o(t)": now, method: (now + torch.from_numpy(colours).movedim(-1, 1) - 0.5) / 2}
     if predicted:
         pictures.frame_rows(picture(f"world-models-{name}"), predicted, title=f"World models, {name}")

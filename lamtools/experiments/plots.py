@@ -7,8 +7,8 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
+from matplotlib import pyplot as plt
 
-from common.pictures import plt
 from lamtools.experiments.tables import METRICS, statistics
 
 

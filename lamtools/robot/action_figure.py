@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import numpy as np
+from matplotlib import pyplot as plt
 
 from common import action_columns, pictures
 from common.data import Dataset
@@ -21,7 +22,7 @@ def draw_actions(
     wide = 1 + (len(columns) - 1) // 8
     high = -(-len(columns) // wide)
     size = (8 + 2 * wide, 1.1 + 1.3 * high)
-    figure, axes = pictures.plt.subplots(high, wide, figsize=size, squeeze=False, layout="constrained")
+    figure, axes = plt.subplots(high, wide, figsize=size, squeeze=False, layout="constrained")
     for axis in axes.flat[len(columns) :]:
         axis.set_visible(False)
     for axis, name in zip(axes.flat, true):

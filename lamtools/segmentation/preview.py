@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
+from matplotlib import pyplot as plt
 from matplotlib.axes import Axes
 from matplotlib.patches import Rectangle
 from matplotlib.ticker import MaxNLocator
@@ -75,9 +76,7 @@ def show_boxes(
         samples[1:-1] = [middle_of(frame_id, datasets) for frame_id in samples[1:-1] or samples[:1]]
     frame_ids = list(dict.fromkeys([*prompted, *frame_ids, *samples]))
     rows = 2 if episode_boxes else 1
-    figure, axes = pictures.plt.subplots(
-        rows, len(frame_ids), figsize=(4.5 * len(frame_ids), 4.5 * rows), squeeze=False
-    )
+    figure, axes = plt.subplots(rows, len(frame_ids), figsize=(4.5 * len(frame_ids), 4.5 * rows), squeeze=False)
     for column, frame_id in zip(axes.T, frame_ids):
         clip = np.stack([frame_id._replace(frame=t).read(datasets) for t in sorted({0, frame_id.frame})])
         for axis in column:
