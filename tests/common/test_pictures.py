@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+import torch
 from matplotlib import pyplot as plt
 from shortcuts import FIGURES
 
@@ -33,6 +34,13 @@ def test_numbered_stages_share_the_panels_of_their_curves(monkeypatch):
         "slots loss": ["slots"],
         "decoder-500 loss": ["decoder-500"],
     }
+
+
+def test_flow_has_the_hue_of_its_direction_and_is_white_at_rest():
+    flow = torch.tensor([[2, -1, 0, torch.nan], [0, 0, 0, torch.inf]])[None, :, None]  # right, left, and no motion
+    colors = pictures.flow_colors(flow)[0, :, 0].T + 0.5
+    torch.testing.assert_close(colors, torch.tensor([[1, 0, 0], [0.5, 1, 1], [1, 1, 1], [1, 1, 1]]))
+    assert pictures.flow_colors(torch.zeros(1, 2, 2, 2)).eq(0.5).all()
 
 
 def test_iou_of_packed_and_bool_masks():
