@@ -3,6 +3,7 @@
 import gc
 import importlib
 from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 
 import numpy as np
@@ -19,6 +20,7 @@ from common.cli import UserError
 from common.data import Dataset
 from common.frame_cache import CHECKED_FRAMES
 from common.run import shrink_default_budgets
+from laptop_recipe import latents
 from trained.inference import TrainedRun
 
 CPU = torch.device("cpu")
@@ -129,6 +131,23 @@ def test_laof_computes_each_flow_once_and_resumes_with_the_same_batches(train_se
     torch.testing.assert_close(next(laof.flow_batches(model, train_set, args, start=2)), third, rtol=0, atol=0)
     next(laof.flow_batches(model, train_set, replace(args, seed=2), start=0))
     assert model.raft[0].pairs == 2 * CHECKED_FRAMES
+
+
+@pytest.mark.parametrize(
+    ("script", "changes", "offset"), [(laof, {}, 1), (lapo_slots, TOY_DINO, 3)], ids=["laof", "lapo_slots"]
+)
+def test_a_splits_latent_actions_need_no_window_of_each_transition(script, changes, offset, train_set):
+    args, model = build(script, **changes)
+    windows = []
+
+    def encode(batch):
+        windows.append(len(batch["frames"]))
+        return script.encode(model.eval(), batch, args)
+
+    inputs = partial(script.model_inputs, args=args)
+    z = latents.Latents(encode, train_set, script.FIELDS, CPU, offset, model, inputs).z
+    assert sum(windows) == latents.COMPARED < len(z)
+    torch.testing.assert_close(z, latents.Latents(encode, train_set, script.FIELDS, CPU, offset).z, rtol=0, atol=1e-4)
 
 
 def test_a_slightly_different_flow_and_other_frames_get_files_of_their_own(train_set, tmp_path):

@@ -12,7 +12,7 @@ import matplotlib
 import pytest
 
 from common import cli, system
-from common.installation import ROOT
+from common.installation import METHODS, ROOT
 from common.run.code import imported_names
 
 SCRIPTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["py-modules"]
@@ -84,6 +84,13 @@ def test_ctrl_c_ends_workers_but_not_their_caller(library_process, real_processe
     cli.in_processes(exec, [("import signal; assert signal.getsignal(2) is signal.SIG_DFL",)], 1, "check")
     assert handler() is signal.default_int_handler
     assert system.call_in_worker(handler, os.getppid()) is signal.SIG_DFL
+
+
+def test_the_methods_and_the_api_start_without_slow_libraries(tmp_path):
+    program = f"import sys, trained.inference, {', '.join(METHODS)}; print(*sys.modules)"
+    modules = set(python("-c", program, cwd=tmp_path).stdout.split())
+    assert "torch" in modules
+    assert not modules & {"pandas", "matplotlib.pyplot", "scipy.stats", "sklearn", "timm", "torchvision"}
 
 
 @pytest.mark.slow
