@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 CPU_INFO = Path("/proc/cpuinfo")
-M_TRIM_THRESHOLD, M_MMAP_MAX = -1, -4
+M_TRIM_THRESHOLD, M_MMAP_MAX, M_ARENA_MAX = -1, -4, -8
 
 
 def cpu_count() -> int:
@@ -44,6 +44,7 @@ def keep_freed_memory() -> None:
     libc = ctypes.CDLL(None)
     if platform.libc_ver()[0] == "glibc" and libc.mallopt(M_MMAP_MAX, 0):
         libc.mallopt(M_TRIM_THRESHOLD, 2**28)
+        libc.mallopt(M_ARENA_MAX, 1)  # a thread's own arena would return its memory all the same
 
 
 def end_on_interrupt() -> None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, cast
@@ -148,6 +149,7 @@ class Carrier:
         self.objects = len(prompts[0].objects())
         self.size = datasets["train"].image_size
         self.anchors: list[Anchor] = []
+        self.first_look = threading.Lock()  # episodes may be tracked in several threads
         self.starts: list[str] = []  # of all episodes so far: prompted, carried, box or not found
 
     def digest(self) -> str:
@@ -178,12 +180,13 @@ class Carrier:
     def tracker(self, predictor: nn.Module, videos: int, num_frames: int) -> sam.Tracker:
         """A tracker for so many videos, with the prompted frames in its memory."""
         with_agent = [(prompt, frame) for prompt, frame in zip(self.prompts, self.frames) if not prompt.empty]
-        self.anchors = self.anchors or [self.anchor(predictor, *each) for each in with_agent]
         tracker = CarryingTracker(predictor, self.objects, self.size, videos, num_frames, self.starts)
+        with self.first_look:
+            self.anchors = self.anchors or [self.anchor(predictor, *each) for each in with_agent]
+            if self.drops_scenery:
+                tracker.examples = self.examples = self.examples or self.find_examples(tracker)
         for anchor in self.anchors:
             tracker.add(anchor)
-        if self.drops_scenery:
-            tracker.examples = self.examples = self.examples or self.find_examples(tracker)
         return tracker
 
     def segment(

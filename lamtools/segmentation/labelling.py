@@ -19,9 +19,10 @@ from lamtools.robot.aligned import Relit
 from lamtools.segmentation import sam
 from lamtools.segmentation.carry import Carrier
 from lamtools.segmentation.student import Student
+from lamtools.segmentation.threads import in_threads
 
 MaskFile = tuple[Dataset, int, Path]  # a split, the number of one of its shards, and the file of that shard's masks
-CHUNK = 1024  # frames whose unpacked masks are in memory at once
+CHUNK_BATCHES = 2  # of the student, in a thread's job; few, so that no thread waits long at a shard's end
 
 
 def mask_files(datasets: dict[str, Dataset], name: str) -> list[MaskFile]:
@@ -122,6 +123,11 @@ def with_sam(
 
 def with_student(students: dict[str, Student], dataset: Dataset, number: int, render: str) -> np.ndarray:
     """The same from the student of that render."""
-    frames = read_frames(dataset, number, render)
-    chunks = (students[render].segment(frames[start : start + CHUNK]) for start in range(0, len(frames), CHUNK))
-    return np.concatenate([np.packbits(masks.flatten(1).numpy(), axis=1) for masks in chunks])
+    student, frames = students[render], read_frames(dataset, number, render)
+    device = student.head.weight.device
+    length = CHUNK_BATCHES * student.batch_size
+
+    def segment(start: int) -> np.ndarray:
+        return np.packbits(student.segment(frames[start : start + length]).flatten(1).numpy(), axis=1)
+
+    return np.concatenate(in_threads(segment, range(0, len(frames), length), device))

@@ -73,16 +73,22 @@ class Tracker:
         return self.predictor._prepare_backbone_features(features)[1:]
 
     def predict(
-        self, features: Features, objects: int, prompt: dict[str, Tensor] | None, masks: Tensor | None = None
+        self,
+        features: Features,
+        objects: int,
+        prompt: dict[str, Tensor] | None,
+        masks: Tensor | None = None,
+        is_last: bool = False,
     ) -> dict[str, Any]:
         """The package's step for so many objects in each frame: from a prompt alone, or without one from memory.
 
         masks: (rows, 1, resolution, resolution) of zeros and ones, which it takes instead of its own prediction.
+        is_last: no frame follows, so the outputs need no `maskmem_features`.
         """
         vision, positions, sizes = features
         if objects > 1:  # the objects of a video share its image features
             vision = [level.repeat_interleave(objects, dim=1) for level in vision]
-            positions = [level.repeat_interleave(objects, dim=1) for level in positions]
+            positions = [level.repeat_interleave(objects, dim=1) for level in positions[-1:]]  # no other is used
         return self.predictor.track_step(
             frame_idx=self.frame,
             is_init_cond_frame=prompt is not None,
@@ -93,11 +99,13 @@ class Tracker:
             mask_inputs=masks,
             output_dict=self.memory,
             num_frames=self.num_frames,
+            run_mem_encoder=not is_last,
         )
 
     def find(self, frames: Tensor) -> dict[str, Any]:
         """The package's outputs for the next frames, with a row for each object of each video."""
-        return self.predict(self.encode(frames), self.objects, self.prompt if self.frame == 0 else None)
+        prompt = self.prompt if self.frame == 0 else None
+        return self.predict(self.encode(frames), self.objects, prompt, is_last=self.frame + 1 == self.num_frames)
 
     def logits(self, found: dict[str, Any]) -> Tensor:
         """Each row's mask at the size of the frames, float32 (rows, H, W)."""
@@ -110,7 +118,8 @@ class Tracker:
         with autocast(predictor.device):
             found = self.find(frames)
         recent = self.memory["non_cond_frame_outputs"]
-        (recent if t else self.memory["cond_frame_outputs"])[t] = as_memory(found)
+        if t + 1 < self.num_frames:
+            (recent if t else self.memory["cond_frame_outputs"])[t] = as_memory(found)
         # The next frame looks at the first one, at the last six, and at the pointers (`obj_ptr`) of the last fifteen.
         if (old := t + 1 - predictor.num_maskmem) in recent:
             recent[old] = {"obj_ptr": recent[old]["obj_ptr"]}

@@ -65,11 +65,16 @@ class Student(nn.Module):
                 block.norm = nn.Identity()
         return student
 
+    @property
+    def batch_size(self) -> int:
+        """The frames that `segment` takes at once."""
+        return max(1, BATCH_PIXELS.get(self.head.weight.device.type, BATCH_PIXELS["cpu"]) // self.image_size**2)
+
     @torch.no_grad()
     def segment(self, frames: np.ndarray | Tensor) -> Tensor:
         """Masks, bool (N, H, W) on the CPU, of frames uint8 (N, H, W, 3)."""
         device = self.head.weight.device
-        batch_size = max(1, BATCH_PIXELS.get(device.type, BATCH_PIXELS["cpu"]) // self.image_size**2)
+        batch_size = self.batch_size
         # Once it has freed a block this large, glibc keeps smaller ones instead of returning them to the system.
         # Without that, page faults on each batch's activations take a quarter of the time.
         torch.empty(30 << 20, dtype=torch.uint8)

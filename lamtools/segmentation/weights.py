@@ -13,6 +13,7 @@ from torch import Tensor, nn
 
 from common import hub
 from common.cli import UserError, refuse_pointer
+from lamtools.segmentation.streamline import streamline
 
 MODEL = "facebook/sam2.1-hiera-tiny"  # on the Hugging Face hub
 HUB_FILE = "model.safetensors"
@@ -115,4 +116,6 @@ def load_predictor(checkpoint: Path | None, resolution: int, device: torch.devic
         raise UserError(
             f"{checkpoint} does not hold the weights of {MODEL}; its file is {META_FILE} or {HUB_FILE}"
         ) from error
+    if device.type == "cpu":
+        streamline(predictor)
     return predictor
