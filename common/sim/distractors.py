@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
+import cv2
 import numpy as np
 from tqdm import tqdm
 
@@ -61,7 +62,7 @@ class Clip:
     def frames(self) -> np.ndarray:
         """uint8 (T, size, size, 3), contiguous; left and right exchanged if `mirror`."""
         frames = self.load()
-        return np.ascontiguousarray(frames[:, :, ::-1]) if self.mirror else frames
+        return np.stack([cv2.flip(frame, 1) for frame in frames]) if self.mirror else frames
 
 
 @functools.cache
@@ -184,7 +185,7 @@ def synthetic_clip(split: str, index: int, size: int, num_frames: int = SYNTHETI
     rng = np.random.default_rng(np.random.SeedSequence([2021, {"train": 0, "test": 1}[split], index]))
     period = 2 * size  # the textures are periodic, so that they can drift for ever
     scenery = _pink_texture(rng, period, exponent=1.2, grayness=16)
-    y, x = np.mgrid[:size, :size].astype(np.float32)
+    y, x = (axis.astype(np.float32) for axis in np.ogrid[:size, :size])
     drift = rng.uniform(-1.0, 1.0, 2) * size / 48
     wave = rng.uniform(0.5, 1.5, 2) * 2 * np.pi / size
     rate = rng.uniform(0.05, 0.15, 2) * rng.choice([-1, 1], 2)
@@ -209,18 +210,18 @@ def synthetic_clip(split: str, index: int, size: int, num_frames: int = SYNTHETI
             reach = int(np.ceil(1.5 * axes.max()))
             rows = slice(max(int(cy) - reach, 0), int(cy) + reach + 1)
             columns = slice(max(int(cx) - reach, 0), int(cx) + reach + 1)
-            dy, dx = y[rows, columns] - cy, x[rows, columns] - cx
+            dy, dx = y[rows] - cy, x[:, columns] - cx
             u, v = (cos * dx + sin * dy) / axes[0], (cos * dy - sin * dx) / axes[1]
             distance = np.maximum(abs(u), abs(v)) if is_box else np.hypot(u, v)
-            cover = np.clip((1 - distance) * axes.min() + 0.5, 0, 1)[..., None]  # one pixel of soft edge
-            patch = skin[(dy.astype(int)) % size, (dx.astype(int)) % size]
-            frame[rows, columns] += cover * (patch - frame[rows, columns])
-        frames[t] = np.clip(frame, 0, 255)
+            cover = ((1 - distance) * axes.min() + 0.5).clip(0, 1)  # one pixel of soft edge
+            patch = skin.take(dy[:, 0].astype(int), 1, mode="wrap").take(dx[0].astype(int), 2, mode="wrap")
+            frame[:, rows, columns] += cover * (patch - frame[:, rows, columns])
+        frames[t] = cv2.merge(list(frame.clip(0, 255).astype(np.uint8)))
     return frames
 
 
 def _pink_texture(rng: np.random.Generator, size: int, exponent: float, grayness: float) -> np.ndarray:
-    """Periodic colour noise of amplitude 1 / frequency ** exponent. float32 (size, size, 3), 0 to 255."""
+    """Periodic colour noise of amplitude 1 / frequency ** exponent. float32 (3, size, size), 0 to 255."""
     fy, fx = np.fft.fftfreq(size)[:, None], np.fft.rfftfreq(size)[None]
     radius = np.hypot(fy, fx)
     radius[0, 0] = np.inf
@@ -228,22 +229,23 @@ def _pink_texture(rng: np.random.Generator, size: int, exponent: float, grayness
     noise = np.fft.irfft2(spectrum, s=(size, size))
     light, hue, other = noise / noise.std(axis=(1, 2), keepdims=True)
     # As in photographs, most of the contrast is common to the three channels.
-    tint = rng.dirichlet([grayness] * 3) * 3 * rng.uniform(90, 150)
-    direction, second = rng.standard_normal((2, 3))
-    color = tint + light[..., None] * tint * 0.35 + hue[..., None] * direction * 14 + other[..., None] * second * 7
+    tint = rng.dirichlet([grayness] * 3)[:, None, None] * 3 * rng.uniform(90, 150)
+    direction, second = rng.standard_normal((2, 3, 1, 1))
+    color = tint + light * tint * 0.35 + hue * direction * 14 + other * second * 7
     return np.clip(color, 0, 255).astype(np.float32)
 
 
 def _sample(texture: np.ndarray, y: np.ndarray, x: np.ndarray) -> np.ndarray:
-    """Bilinear look-up in a periodic texture (P, P, 3) at coordinates (h, w): float32 (h, w, 3)."""
-    period = len(texture)
-    y0, x0 = np.floor(y).astype(np.int32), np.floor(x).astype(np.int32)
-    fy, fx = (y - y0)[..., None].astype(np.float32), (x - x0)[..., None].astype(np.float32)
-    row0, row1 = y0 % period * period, (y0 + 1) % period * period
-    column0, column1 = x0 % period, (x0 + 1) % period
-    texels = texture.reshape(-1, 3)
-    left = texels.take(row0 + column0, axis=0) * (1 - fy) + texels.take(row1 + column0, axis=0) * fy
-    right = texels.take(row0 + column1, axis=0) * (1 - fy) + texels.take(row1 + column1, axis=0) * fy
+    """Bilinear look-up in a periodic texture (3, P, P) at coordinates (h, w): float32 (3, h, w)."""
+    y0, x0 = np.floor(y), np.floor(x)
+    fy, fx = (y - y0).astype(np.float32), (x - x0).astype(np.float32)
+    # In the part that is seen, unrolled, a texel's neighbours lie at fixed distances.
+    rows, columns = (np.arange(int(first.min()), int(first.max()) + 2) for first in (y0, x0))
+    texels = texture.take(rows, 1, mode="wrap").take(columns, 2, mode="wrap").reshape(3, -1)
+    corner = ((y0 - rows[0]) * len(columns) + (x0 - columns[0])).astype(np.intp)
+    left, right = (
+        texels.take(upper, 1) * (1 - fy) + texels.take(upper + len(columns), 1) * fy for upper in (corner, corner + 1)
+    )
     return left * (1 - fx) + right * fx
 
 
@@ -305,12 +307,12 @@ class CameraWalk:
         if speed > self.max_velocity:
             self.velocity *= self.max_velocity / speed
         before = _to_cartesian(self.spherical)
-        self.spherical = np.clip(_to_spherical(before + self.velocity), self.low, self.high)
+        self.spherical = _to_spherical(before + self.velocity).clip(self.low, self.high)
         self.velocity = _to_cartesian(self.spherical) - before  # a wall stops the motion into it
 
         velocity = self.roll_velocity + self.roll_velocity_std * self._rng.standard_normal()
-        velocity = np.clip(velocity, -self.max_roll_velocity, self.max_roll_velocity)
-        roll = float(np.clip(self.roll + velocity, -self.max_roll, self.max_roll))
+        velocity = min(max(velocity, -self.max_roll_velocity), self.max_roll_velocity)
+        roll = min(max(self.roll + velocity, -self.max_roll), self.max_roll)
         self.roll_velocity, self.roll = roll - self.roll, roll
 
     def pose(self) -> tuple[np.ndarray, np.ndarray]:
@@ -323,7 +325,7 @@ class CameraWalk:
         right = np.array([-y, x, 0]) / level
         up = np.array([-x * z, -y * z, level**2]) / level
         cos, sin = np.cos(self.roll), np.sin(self.roll)
-        return position, np.stack([cos * right + sin * up, cos * up - sin * right, backward], axis=1)
+        return position, np.array([cos * right + sin * up, cos * up - sin * right, backward]).T
 
 
 def _to_spherical(point: np.ndarray) -> np.ndarray:
@@ -349,4 +351,4 @@ class ColorWalk:
         self.rgb = rng.uniform(self.low, self.high)
 
     def step(self) -> None:
-        self.rgb = np.clip(self.rgb + self.step_std * self._rng.standard_normal(self.rgb.shape), self.low, self.high)
+        self.rgb = (self.rgb + self.step_std * self._rng.standard_normal(self.rgb.shape)).clip(self.low, self.high)

@@ -8,12 +8,14 @@ Meta-World it is the clean picture with a clip in place of all that is not scene
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import importlib
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+import cv2
 import gymnasium
 import numpy as np
 
@@ -31,6 +33,7 @@ from common.sim.distractors import (
 from common.sim.rendering import MASK, Offscreen, Quality, describe_renderer, import_simulator, mujoco
 from common.tasks import Task, get_task
 
+GEOM, SITE = mujoco.mjtObj.mjOBJ_GEOM.value, mujoco.mjtObj.mjOBJ_SITE.value
 FACE_MARGIN = 0.1  # around the view, for the filtering of texels at the edges of the skybox
 MIN_CAMERA_HEIGHT = 0.05  # m above the floor
 PUSH_PROBABILITY = 0.02  # of each step
@@ -198,11 +201,8 @@ class DistractingEnv(gymnasium.Env):
         Sites on the agent (coloured balls in the robot's fingers) hide pixels of its geoms, so they count. Goal markers
         are sites too, of another body.
         """
-        bodies = {
-            int(mujoco.mjtObj.mjOBJ_GEOM): self.model.geom_bodyid,
-            int(mujoco.mjtObj.mjOBJ_SITE): self.model.site_bodyid,
-        }
-        return np.array([kind in bodies and wanted[bodies[kind][number]] for kind, number in objects])
+        is_wanted = {GEOM: wanted[self.model.geom_bodyid], SITE: wanted[self.model.site_bodyid]}
+        return np.array([kind in is_wanted and is_wanted[kind][number] for kind, number in objects], bool)
 
     def _start_walks(self, camera: np.random.SeedSequence, color: np.random.SeedSequence) -> None:
         """Add to `_moving` what distracts besides the clip, on the Control Suite; the seeds are those of the walks."""
@@ -221,6 +221,7 @@ class DCSEnv(DistractingEnv):
 
     # The world's direction of each face of the skybox, in OpenGL's order.
     _FACES = np.array([(1, 0, 0), (-1, 0, 0), (0, 0, 1), (0, 0, -1), (0, -1, 0), (0, 1, 0)])
+    _FACE_LEADS = (_FACES[None] - _FACES[:, None]).astype(float)  # (faces, other faces, 3)
     _BELOW = 3
     _CORNERS = np.array([(-1, -1, -1), (-1, 1, -1), (1, -1, -1), (1, 1, -1)])  # of the view; a camera looks along -z
 
@@ -231,6 +232,8 @@ class DCSEnv(DistractingEnv):
         self.model, self.data = self._env.physics.model.ptr, self._env.physics.data.ptr
         self._agent_bodies = np.arange(self.model.nbody) != 0
         self._camera_walk: CameraWalk | None = None
+        extent = np.tan(np.radians(self.model.cam_fovy[self.task.camera] / 2))
+        self._corners = (self._CORNERS * (extent, extent, 1)).T
 
     def _reset_physics(self, seed: np.random.SeedSequence) -> np.ndarray:
         self._env.task._random = np.random.RandomState(np.random.MT19937(seed))
@@ -284,7 +287,7 @@ class DCSEnv(DistractingEnv):
             if self.masks:
                 if mask is None or self._camera_walk:  # from one place, both renders see the same of the agent
                     segments, objects = self._offscreen.draw_segments()
-                    mask = self._belong(objects, self._agent_bodies)[segments[::-1]]
+                    mask = self._belong(objects, self._agent_bodies).take(segments)[::-1]
                 result[f"{render}/mask"] = mask.copy()
             data.cam_xpos[index], data.cam_xmat[index] = plain_position, plain_rotation
         return result
@@ -307,26 +310,22 @@ class DCSEnv(DistractingEnv):
 
         GL.glBindTexture(GL.GL_TEXTURE_CUBE_MAP, int(self._offscreen.contexts["distractor"].texture[0]))
         GL.glTexParameteri(GL.GL_TEXTURE_CUBE_MAP, GL.GL_TEXTURE_MIN_FILTER, GL.GL_LINEAR)  # there are no mipmaps
-        GL.glPixelStorei(GL.GL_UNPACK_ALIGNMENT, 1)
-        frame = self._player.frame
+        frame = cv2.cvtColor(self._player.frame, cv2.COLOR_RGB2RGBA)  # drivers widen texels more slowly
         for face in self._faces_in_view():  # writing a face takes time
             texels = frame
             if face == self._BELOW:
-                pixels = frame.view("V3")[..., 0]  # three bytes at once: twice as fast
-                texels = np.ascontiguousarray(pixels.T if along_x else pixels[:, ::-1]).view(np.uint8)
-            target = GL.GL_TEXTURE_CUBE_MAP_POSITIVE_X + int(face)
-            GL.glTexSubImage2D(target, 0, 0, 0, *frame.shape[1::-1], GL.GL_RGB, GL.GL_UNSIGNED_BYTE, texels)
+                texels = cv2.transpose(frame) if along_x else cv2.flip(frame, 1)
+            target, address = GL.GL_TEXTURE_CUBE_MAP_POSITIVE_X + face, ctypes.c_void_p(texels.ctypes.data)
+            GL.glTexSubImage2D(target, 0, 0, 0, *frame.shape[1::-1], GL.GL_RGBA, GL.GL_UNSIGNED_BYTE, address)
 
-    def _faces_in_view(self) -> np.ndarray:
+    def _faces_in_view(self) -> list[int]:
         """The skybox faces that the camera may see. A face is hidden if all corners of the view lie nearer another."""
-        index = self.task.camera
-        extent = np.tan(np.radians(self.model.cam_fovy[index] / 2))
-        corners = self._CORNERS * (extent, extent, 1) @ self.data.cam_xmat[index].reshape(3, 3).T
-        nearness = corners @ self._FACES.T  # (corners, faces)
-        lead = (nearness[:, None, :] - nearness[:, :, None]).min(0)  # of each face over each other, at all corners
-        is_seen = lead.max(1) < FACE_MARGIN
-        is_seen[2:4] = is_seen[2:4].any()  # the floor's reflection shows what is above
-        return np.flatnonzero(is_seen)
+        rotation = self.data.cam_xmat[self.task.camera].reshape(3, 3)
+        lead = (self._FACE_LEADS @ (rotation @ self._corners)).min(2)  # of each face over each other, at all corners
+        is_seen = [max(leads) < FACE_MARGIN for leads in lead.tolist()]
+        if self.quality == "full":  # the floor's reflection shows what is above
+            is_seen[2] = is_seen[3] = is_seen[2] or is_seen[3]
+        return [face for face, seen in enumerate(is_seen) if seen]
 
 
 def _flatten(observation: dict[str, Any]) -> np.ndarray:
@@ -349,10 +348,18 @@ class DMWEnv(DistractingEnv):
         self._env._set_task_called = True
         self._env.seeded_rand_vec = True
         self._env.max_path_length = float("inf")  # `max_steps` ends an episode; Meta-World would raise after 500
+        self._env.touching_object = self._is_gripped
         self.model, self.data = self._env.model, self._env.data
         self._agent_bodies = self.model.body_rootid == self.model.body(ROBOT).id
         # What is not welded to the world can be moved. Many such bodies have no joint of their own, only their parent.
         self._object_bodies = (self.model.body_weldid != 0) & ~self._agent_bodies
+
+    def _is_gripped(self, geom: int) -> bool:
+        """Whether both pads press on a geom. Meta-World's own loop over the contacts is slower than its physics."""
+        pairs, addresses = self.data.contact.geom, self.data.contact.efc_address
+        on_geom = (pairs == geom).any(1)
+        on_pads = (on_geom & (pairs == self.model.geom(pad).id).any(1) for pad in ("leftpad_geom", "rightpad_geom"))
+        return all(self.data.efc_force[addresses[on_pad]].sum() > 0 for on_pad in on_pads)
 
     def _reset_physics(self, seed: np.random.SeedSequence) -> np.ndarray:
         # As Meta-World makes its own tasks: draw the positions of object and goal, then reset with these. Its reset
@@ -390,22 +397,22 @@ class DMWEnv(DistractingEnv):
     def _render(self) -> dict[str, np.ndarray]:
         # Meta-World's camera hangs upside down. Its picture is turned by 180 degrees: the rows are already the other
         # way round as OpenGL gives them.
-        color = self._offscreen.draw("color")[:, ::-1].copy()
+        color = cv2.flip(self._offscreen.draw("color"), 1)
         if MASK in self._offscreen.models:
             # Meta-World's meshes have fine cracks. With their back faces drawn too, no background shows through them.
             self._offscreen.scenes[MASK].flags[mujoco.mjtRndFlag.mjRND_CULL_FACE] = 0
             segments, objects = self._offscreen.draw_segments()
-            segments = segments[:, ::-1]
+            segments = segments[:, ::-1].copy()
             is_agent, is_object = (self._belong(objects, b) for b in (self._agent_bodies, self._object_bodies))
-            nothing, floor = (-1, -1), (int(mujoco.mjtObj.mjOBJ_GEOM), self.model.geom("floor").id)
-            is_scene = np.array([place not in (nothing, floor) for place in objects])
+            nothing, floor = (-1, -1), (GEOM, self.model.geom("floor").id)
+            is_scene = np.array([place not in (nothing, floor) for place in objects], np.uint8)
         result: dict[str, np.ndarray] = {}
         for render in self.renders:
             picture = color
             if render == "distractor":
-                picture = np.where(is_scene[segments][..., None], color, self._player.frame)
+                picture = cv2.copyTo(color, is_scene.take(segments), self._player.frame.copy())
             result[f"{render}/observation"] = picture
             if self.masks:
-                result[f"{render}/mask"] = is_agent[segments]
-                result[f"{render}/object"] = is_object[segments]
+                result[f"{render}/mask"] = is_agent.take(segments)
+                result[f"{render}/object"] = is_object.take(segments)
         return result

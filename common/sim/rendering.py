@@ -15,8 +15,8 @@ from types import ModuleType
 from typing import Any, Literal
 from unittest import mock
 
+import cv2
 import numpy as np
-from PIL import Image
 
 from common.cli import UserError
 from common.installation import require_extra
@@ -26,6 +26,7 @@ from common.sim.meshes import simplify_meshes
 # fast: no shadows, reflections and multisampling, and coarser capsules and floors. smooth: fast, but colors are drawn
 # at twice the size and averaged, since in software multisampling smooths no edge. draft: fast, with simplified meshes.
 Quality = Literal["full", "smooth", "fast", "draft"]
+Backdrop = tuple[bytes, np.ndarray, np.ndarray]  # of what stands still: its poses, pixels and depth
 FLOOR_CELL = 4.0  # m; size of the floor's polygons in masks and in the fast quality
 COARSE_SHAPES = (16, 8)  # slices and stacks of spheres, capsules and cylinders in the fast quality
 MAX_GEOMS = 1000  # geometric objects that a scene holds
@@ -47,6 +48,7 @@ def import_simulator(name: str) -> ModuleType:
 
 mujoco = import_simulator("mujoco")
 STATIC = mujoco.mjtCatBit.mjCAT_STATIC.value  # of geoms that are welded to the world
+HIDDEN = mujoco.mjtGeom.mjGEOM_NONE.value
 
 
 def start_opengl(backend: str, size: int) -> Any:
@@ -123,7 +125,7 @@ class Offscreen:
         `simplify`: bool (bodies,), those whose meshes are drawn with fewer triangles.
         `keep_backdrop`: draw what stands still only once. Needs no shadows, and a fixed camera, light and sky.
         """
-        self._backdrops: dict[str, tuple[bytes, np.ndarray, np.ndarray]] | None = {} if keep_backdrop else None
+        self._backdrops: dict[str, Backdrop] | None = {} if keep_backdrop else None
         self._simplify = simplify
         self.models, self._data, self._fast = models, data, quality != "full"
         self._size = size
@@ -175,20 +177,27 @@ class Offscreen:
         scene, pixels = self.scenes[name], self._pixels[name]
         category = mujoco.mjtCatBit.mjCAT_ALL.value
         mujoco.mjv_updateScene(self.models[name], self._data, self._visual_option, None, self._view, category, scene)
-        geoms = scene.geoms[: scene.ngeom] if self._backdrops is not None else ()
-        still = [geom for geom in geoms if geom.category == STATIC and geom.rgba[3] == 1]
-        moving = [geom for geom in geoms if geom.category != STATIC and geom.rgba[3] == 1]
-        if self._backdrops is None or len(still) + len(moving) < len(geoms):  # glass needs what lies behind it
+        if self._backdrops is None:
             self._render(name)
         else:
-            poses = b"".join(geom.pos.tobytes() + geom.mat.tobytes() for geom in still)
-            if name not in self._backdrops or self._backdrops[name][0] != poses:
-                depth = self._render_without(name, moving, has_sky=True)
-                self._backdrops[name] = poses, pixels.copy(), depth
-            _, backdrop, backdrop_depth = self._backdrops[name]
-            is_behind = self._render_without(name, still, has_sky=False) <= backdrop_depth
-            np.copyto(pixels, backdrop, where=is_behind[..., None])
-        return pixels if len(pixels) == self._size else np.asarray(Image.fromarray(pixels).reduce(2))
+            self._render_on_backdrop(name, self._backdrops)
+        if len(pixels) == self._size:
+            return pixels
+        return cv2.resize(pixels, (self._size, self._size), interpolation=cv2.INTER_AREA)
+
+    def _render_on_backdrop(self, name: str, backdrops: dict[str, Backdrop]) -> None:
+        scene, pixels = self.scenes[name], self._pixels[name]
+        geoms = scene.geoms[: scene.ngeom]
+        if any(geom.rgba[3] != 1 for geom in geoms):  # glass needs what lies behind it
+            return self._render(name)
+        still = [geom for geom in geoms if geom.category == STATIC]
+        poses = b"".join(geom.pos.tobytes() + geom.mat.tobytes() for geom in still)
+        if name not in backdrops or backdrops[name][0] != poses:
+            depth = self._render_without(name, [geom for geom in geoms if geom.category != STATIC], has_sky=True)
+            backdrops[name] = poses, pixels.copy(), depth
+        _, backdrop, backdrop_depth = backdrops[name]
+        is_behind = self._render_without(name, still, has_sky=False) <= backdrop_depth
+        cv2.copyTo(backdrop, is_behind.view(np.uint8), pixels)
 
     def _render(self, name: str, depth: np.ndarray | None = None) -> None:
         context, pixels = self.contexts[name], self._pixels[name]
@@ -203,7 +212,7 @@ class Offscreen:
         self.contexts[name].readDepthMap = mujoco.mjtDepthMap.mjDEPTH_ZEROFAR
         types = [geom.type for geom in hidden]
         for geom in hidden:
-            geom.type = mujoco.mjtGeom.mjGEOM_NONE
+            geom.type = HIDDEN
         scene.flags[mujoco.mjtRndFlag.mjRND_SKYBOX] = has_sky
         self._render(name, depth)
         scene.flags[mujoco.mjtRndFlag.mjRND_SKYBOX] = True
@@ -214,7 +223,7 @@ class Offscreen:
     def draw_segments(self) -> tuple[np.ndarray, list[tuple[int, int]]]:
         """The segment of each pixel, int (H, W) with the lowest row first; and of each segment the object's (mjtObj,
         id), (-1, -1) for nothing."""
-        segments = self.draw(MASK).astype(int) @ (1, 2**8, 2**16)
+        segments = self.draw(MASK)[..., :2].view("<u2")[..., 0].astype(int)  # below MAX_GEOMS, blue is always 0
         scene = self.scenes[MASK]
         objects = [(-1, -1)] * (scene.ngeom + 1)
         for geom in scene.geoms[: scene.ngeom]:
