@@ -9,6 +9,8 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
+from common.masks import dilate
+
 CROP = 64  # larger frames are cropped, so that an update costs the same at any size
 SHIFT = 4  # pixels by which a crop may reach over the frame's border
 SWAP_PROBABILITY = 0.7
@@ -40,9 +42,11 @@ def clutter(frames: Tensor, masks: Tensor) -> Tensor:
 def new_backgrounds(frames: Tensor, masks: Tensor) -> Tensor:
     """For each frame another one of the batch without its agent: rotated, recolored and cluttered."""
     count = len(frames)
-    hole = F.avg_pool2d(masks, 5, stride=1, padding=2) > 0
-    filling = frames.masked_fill(hole, 0).roll(frames.shape[-1] // 2, 2)
-    backgrounds = torch.where(hole, filling, frames).roll(1, 0).rot90(int(torch.randint(4, ())), (2, 3))
+    hole = dilate(masks, 2)
+    around = frames * (1 - hole)
+    backgrounds = (
+        around.addcmul(hole, around.roll(frames.shape[-1] // 2, 2)).roll(1, 0).rot90(int(torch.randint(4, ())), (2, 3))
+    )
     backgrounds = torch.einsum("nij,njhw->nihw", torch.eye(3) + 0.35 * torch.randn(count, 3, 3), backgrounds)
     return (backgrounds + torch.rand(count, 1, 1, 1) * clutter(frames, masks)).clamp(-0.5, 0.5)
 
@@ -52,6 +56,6 @@ def augment(frames: Tensor, masks: Tensor) -> tuple[Tensor, Tensor]:
     frames, masks = random_crop(frames, masks)
     count = len(frames)
     swapped = torch.rand(count, 1, 1, 1) < SWAP_PROBABILITY
-    frames = torch.where(swapped & (masks == 0), new_backgrounds(frames, masks), frames)
+    frames = frames.lerp(new_backgrounds(frames, masks), swapped * (1 - masks))  # several times as fast as `where`
     contrast = 1 + 0.15 * torch.randn(count, 1, 1, 1)
     return frames * contrast + 0.04 * torch.randn(count, 3, 1, 1), masks

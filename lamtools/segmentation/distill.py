@@ -6,7 +6,9 @@ those that it then contradicts are dropped, whatever their size: the empty mask 
 
 from __future__ import annotations
 
+import copy
 import math
+import operator
 
 import torch
 import torch.nn.functional as F
@@ -18,8 +20,10 @@ from common.masks import iou
 from lamtools.segmentation.augment import augment
 from lamtools.segmentation.student import Student
 from lamtools.segmentation.teacher import Labels
+from lamtools.segmentation.threads import threaded_map
 
 BATCH_SIZE = 16
+CPU_PARTS = 2  # of a batch, whatever the number of cores
 LEARNING_RATE = 1e-2
 FIRST_SHARE = 0.2  # of the updates, for the first student
 IGNORED = 4  # samples of a batch with the largest loss, which the first student does not learn from
@@ -42,20 +46,39 @@ def segmentation_loss(logits: Tensor, masks: Tensor, ignored: int) -> Tensor:
     return cross_entropy[kept].mean() + 1 - dice
 
 
+def augmented_batch(frames: Tensor, masks: Tensor, device: torch.device) -> tuple[Tensor, Tensor]:
+    rows = torch.randint(len(frames), (BATCH_SIZE,))
+    inputs, targets = augment(normalise(frames[rows]), masks[rows, None].float())
+    return inputs.to(device), targets.to(device)
+
+
 def fit(student: Student, frames: Tensor, masks: Tensor, updates: int, name: str, ignored: int = 0) -> None:
-    """Trains on frames uint8 (N, H, W, 3) and masks bool (N, H, W), with warm-up and cosine decay."""
+    """Trains on frames uint8 (N, H, W, 3) and masks bool (N, H, W), with warm-up and cosine decay.
+
+    On a CPU the parts of a batch go through the network side by side, each with its own statistics in the batch norms.
+    The loss is that of the whole batch.
+    """
     device = student.head.weight.device
-    optimizer = torch.optim.AdamW(student.parameters(), fused=True)
-    student.train()
-    for step in trange(updates, desc=name, unit="update", mininterval=1, disable=None):
-        warm_up = min(1, 20 * (step + 1) / updates)
-        optimizer.param_groups[0]["lr"] = LEARNING_RATE * warm_up * (1 + math.cos(math.pi * step / updates)) / 2
-        rows = torch.randint(len(frames), (BATCH_SIZE,))
-        inputs, targets = augment(normalise(frames[rows]), masks[rows, None].float())
-        loss = segmentation_loss(student(inputs.to(device)), targets.to(device), ignored)
-        optimizer.zero_grad()
-        loss.backward()
-        optimizer.step()
+    weights = list(student.train().parameters())
+    optimizer = torch.optim.AdamW(weights, fused=True)
+    parts = CPU_PARTS if device.type == "cpu" else 1
+    replicas = [copy.deepcopy(student, {id(weight): weight for weight in weights}) for _ in range(parts)]
+    with threaded_map(device) as each:
+        batch = augmented_batch(frames, masks, device)
+        for step in trange(updates, desc=name, unit="update", mininterval=1, disable=None):
+            warm_up = min(1, 20 * (step + 1) / updates)
+            optimizer.param_groups[0]["lr"] = LEARNING_RATE * warm_up * (1 + math.cos(math.pi * step / updates)) / 2
+            inputs, targets = batch
+            running = each(operator.call, replicas, inputs.chunk(parts))
+            batch = augmented_batch(frames, masks, device)  # meanwhile
+            logits = list(running)
+            slopes = torch.autograd.grad(segmentation_loss(torch.cat(logits), targets, ignored), logits)
+            by_part = each(torch.autograd.grad, logits, [weights] * parts, slopes)
+            for weight, *gradients in zip(weights, *by_part):
+                weight.grad = sum(gradients, torch.zeros_like(weight))  # fused AdamW needs the weight's layout
+            optimizer.step()
+    for statistic, *by_replica in zip(student.buffers(), *(replica.buffers() for replica in replicas)):
+        statistic.copy_(sum(by_replica) / parts)
     student.eval()
 
 

@@ -19,7 +19,7 @@ from lamtools.robot.aligned import Relit
 from lamtools.segmentation import sam
 from lamtools.segmentation.carry import Carrier
 from lamtools.segmentation.student import Student
-from lamtools.segmentation.threads import in_threads
+from lamtools.segmentation.threads import threaded_map
 
 MaskFile = tuple[Dataset, int, Path]  # a split, the number of one of its shards, and the file of that shard's masks
 CHUNK_BATCHES = 2  # of the student, in a thread's job; few, so that no thread waits long at a shard's end
@@ -124,10 +124,10 @@ def with_sam(
 def with_student(students: dict[str, Student], dataset: Dataset, number: int, render: str) -> np.ndarray:
     """The same from the student of that render."""
     student, frames = students[render], read_frames(dataset, number, render)
-    device = student.head.weight.device
     length = CHUNK_BATCHES * student.batch_size
 
     def segment(start: int) -> np.ndarray:
         return np.packbits(student.segment(frames[start : start + length]).flatten(1).numpy(), axis=1)
 
-    return np.concatenate(in_threads(segment, range(0, len(frames), length), device))
+    with threaded_map(student.head.weight.device) as each:
+        return np.concatenate(list(each(segment, range(0, len(frames), length))))

@@ -41,9 +41,9 @@ def constant_by_size(function: Any) -> Any:
     return functools.cache(lambda size: function(size).detach().contiguous())
 
 
-def composed(first: nn.Conv2d, second: nn.Conv2d) -> nn.Conv2d:
+def composed(first: Any, second: Any) -> nn.Conv2d:
     """One 1x1 convolution that does what two do in turn."""
-    both = nn.Conv2d(first.in_channels, second.out_channels, 1)
+    both: Any = nn.Conv2d(first.in_channels, second.out_channels, 1)
     both.weight.copy_(torch.einsum("omhw,mihw->oihw", second.weight, first.weight))
     both.bias.copy_(second(first.bias.view(-1, 1, 1)).flatten())
     return both

@@ -19,7 +19,7 @@ from common.data import Dataset, open_arrays
 from common.masks import unpack_masks
 from lamtools.segmentation import sam
 from lamtools.segmentation.carry import Carrier
-from lamtools.segmentation.threads import in_threads
+from lamtools.segmentation.threads import threaded_map
 from lamtools.segmentation.weights import MODEL, checkpoint_digest, load_predictor
 
 HELD_OUT_EVERY = 7  # of the labelled episodes, every seventh only measures the student
@@ -128,7 +128,8 @@ class Teacher:
                     masks = self.segment(clips[episode], prompt_of(boxes, episode), progress.update)
                     write_arrays(paths[episode], {"mask": masks})
 
-                in_threads(label_episode, missing, self.device)
+                with threaded_map(self.device) as each:
+                    list(each(label_episode, missing))
         packed = np.concatenate([open_arrays(path)["mask"] for path in paths.values()])
         # Never the first episode, which may be the only one, nor one that a prompt corrects.
         prompted = dict(prompted_frames(dataset, boxes if isinstance(boxes, Carrier) else None))

@@ -44,15 +44,18 @@ def test_worker_ends_with_its_parent(tmp_path, monkeypatch):
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="tunes glibc's allocator")
-def test_freed_memory_is_reused_without_page_faults():
-    program = """
-import resource
+@pytest.mark.parametrize("call", ["allocate()", "threading.Thread(target=allocate).start()"])
+def test_freed_memory_is_reused_without_page_faults(call):
+    program = f"""
+import resource, threading
 from common.system import keep_freed_memory
 keep_freed_memory()
-for _ in range(3):
-    before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
-    blocks = [b"x" * size for size in (2**23, 2**26)]  # by default, glibc maps 64 MB afresh each time
-    del blocks
-print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
+def allocate():
+    for _ in range(3):
+        before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+        blocks = [b"x" * size for size in (2**25, 2**25, 2**26)]  # by default, glibc maps them afresh each time
+        del blocks
+    print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
+{call}
 """
     assert int(subprocess.check_output([sys.executable, "-c", program], cwd=ROOT)) < 16

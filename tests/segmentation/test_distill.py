@@ -1,9 +1,11 @@
 """make_masks.py --distill, --student and --show-boxes, on a planted square."""
 
+import copy
 import json
 import re
 import shlex
 import shutil
+import threading
 from dataclasses import replace
 
 import numpy as np
@@ -16,7 +18,8 @@ import make_masks
 from common.cli import UserError, write_arrays, write_json
 from common.data import Dataset, normalise, open_arrays
 from lamtools.segmentation import augment, distill, labelling, quality, sam, teacher, weights
-from lamtools.segmentation.student import Student, save_student
+from lamtools.segmentation.student import BATCH_PIXELS, Student, save_student
+from lamtools.segmentation.threads import threaded_map
 
 pytestmark = pytest.mark.slow
 
@@ -64,6 +67,34 @@ def test_held_out_labels_measure_but_do_not_teach(taught, capsys):
     assert re.search("Warning: .*--show-boxes.*--label-episodes", capsys.readouterr().out)
     one, other = (distill.train_student(each, 5, 1, CPU).state_dict() for each in (labels, inverted))
     torch.testing.assert_close(one, other, atol=0, rtol=0)
+
+
+def test_the_parts_of_a_batch_add_up_to_the_gradient_of_its_loss(monkeypatch):
+    frames, masks = squares(8, seed=0)
+    inputs, targets = distill.augmented_batch(frames, masks, CPU)
+    monkeypatch.setattr(distill, "augmented_batch", lambda *_: (inputs, targets))
+    student = Student(32)
+    reference, start = copy.deepcopy(student), copy.deepcopy(student)
+    distill.fit(student, frames, masks, 1, "student", ignored=3)
+    logits = torch.cat([reference(part) for part in inputs.chunk(distill.CPU_PARTS)])
+    distill.segmentation_loss(logits, targets, 3).backward()
+    for weight, expected in zip(student.parameters(), reference.parameters(), strict=True):
+        torch.testing.assert_close(weight.grad, expected.grad, atol=1e-5, rtol=1e-4)
+    start(inputs)
+    torch.testing.assert_close(student.stem.norm.running_mean, start.stem.norm.running_mean)
+
+
+def test_jobs_run_side_by_side_with_their_share_of_the_threads():
+    torch.set_num_threads(8)
+    together = threading.Barrier(4, timeout=120)
+
+    def job(number):
+        together.wait()
+        return number, torch.get_num_threads()
+
+    with threaded_map(CPU) as each:
+        assert list(each(job, range(8))) == [(number, 2) for number in range(8)]
+    assert torch.get_num_threads() == 8
 
 
 @pytest.mark.parametrize("size", [24, 64, 128])
@@ -170,6 +201,20 @@ def test_distillation_resumes_and_uses_neither_true_masks_nor_the_test_split(rea
         path.unlink()
     with pytest.raises(UserError, match=r"seed was 1, is 2.*delete \S+sam.\*.pt"):  # nor is another seed's student
         make_masks.main(replace(args, seed=2))
+
+
+@pytest.mark.parametrize("carry", ["no", "yes"])
+def test_two_threads_make_the_files_of_one(real_weights, tmp_path, carry, monkeypatch):
+    monkeypatch.setitem(BATCH_PIXELS, "cpu", 32**2)  # several jobs in a shard
+    flags = f"--env planted --distill --box 10 10 22 22 --carry {carry} --resolution 128 --label-frames 2"
+    args = make_masks.parse_args(f"{flags} --student-updates 20 --device cpu".split())
+    files = []
+    for threads in (1, 2):
+        torch.set_num_threads(threads)
+        data_dir = planted.write(tmp_path / str(threads), train=4, test=2, length=3, plain=True)
+        make_masks.main(replace(args, data_dir=data_dir))
+        files.append({path.relative_to(data_dir): path.read_bytes() for path in data_dir.rglob("*.*")})
+    assert files[0] == files[1]
 
 
 def test_several_boxes_give_the_union_of_their_masks(real_weights):

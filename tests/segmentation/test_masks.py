@@ -105,8 +105,26 @@ def test_episodes_side_by_side_get_the_masks_of_the_package(package, checkpoint,
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("resolution", [64, 448])  # with padded windows, and with whole ones
+def test_the_streamlined_networks_compute_what_the_package_does(checkpoint, resolution, monkeypatch):
+    predictors = [weights.load_predictor(checkpoint, resolution, CPU)]
+    monkeypatch.setattr(weights, "streamline", lambda predictor: None)
+    predictors.append(weights.load_predictor(checkpoint, resolution, CPU))
+    frames = torch.from_numpy(scene(2 if resolution == SIZE else 1, seed=0)[0])
+    tokens = (resolution // 16) ** 2
+    memory = torch.randn(2, 2 * tokens + 8, 2, 64)
+    outputs = []
+    with torch.inference_mode():
+        for predictor in predictors:
+            levels, positions, _ = sam.Tracker(predictor, np.array([BOX]), SIZE, 1).encode(frames)
+            current, position = (each[-1].expand(-1, 2, -1) for each in (levels, positions))
+            outputs.append([*levels, predictor.memory_attention(current, memory[0], position, memory[1], 8)])
+    torch.testing.assert_close(*outputs, atol=1e-4, rtol=1e-4)
+
+
+@pytest.mark.slow
 def test_the_trackers_memory_does_not_grow_with_the_episode(checkpoint):
-    tracker = sam.Tracker(weights.load_predictor(checkpoint, SIZE, CPU), np.array([BOX]), SIZE, 20)
+    tracker = sam.Tracker(weights.load_predictor(checkpoint, SIZE, CPU), np.array([BOX]), SIZE, 21)
     memory = []
     for frame in scene(20, seed=0)[0]:
         tracker.step(torch.from_numpy(frame[None]))

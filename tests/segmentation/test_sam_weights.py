@@ -90,8 +90,9 @@ def test_meta_world_masks_begun_with_one_box_keep_it(tmp_path):
 
 
 @pytest.mark.slow
-def test_checkpoint_takes_either_format_and_is_strict(predictor, tmp_path):
-    state = predictor.state_dict()
+def test_checkpoint_takes_either_format_and_is_strict(predictor, tmp_path, monkeypatch):
+    monkeypatch.setattr(weights, "streamline", lambda predictor: None)  # which merges some layers
+    state = weights.load_predictor(None, 512, CPU).state_dict()
     torch.save({"model": state}, tmp_path / "meta.pt")
     for path in (tmp_path / "meta.pt", weights.download().resolve()):
         torch.testing.assert_close(weights.read_state_dict(path), state, rtol=0, atol=0)

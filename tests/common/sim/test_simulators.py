@@ -187,6 +187,17 @@ def test_physics_and_clean_render_are_meta_worlds(name):
     reference.close()
 
 
+@pytest.mark.parametrize("name", ["pick-place", "stick-push"])
+def test_a_grip_is_what_meta_world_takes_for_one(name):
+    env, expert = make_env(name, renders=(), max_steps=70), load_expert(name, "scripted")
+    observation, grips = env.reset(seed=0)[0], []
+    for _ in range(70):
+        observation = env.step(expert(observation["state"]))[0]
+        grips.append(env._env.touching_main_object)
+        assert grips[-1] == type(env._env).touching_object(env._env, env._env._get_id_main_object())
+    assert any(grips) and not all(grips)
+
+
 def test_first_frame_shows_the_objects_where_they_are():
     """Meta-World opens the window at the end of its reset without telling MuJoCo."""
     env = fast_env("window-close", renders=("clean",), masks=False)
@@ -230,10 +241,14 @@ def test_background_is_the_clip_upright_and_not_mirrored(tmp_path):
         assert left[2] > left[0] + 30 and right[0] > left[0] + 30 and right[1] > left[1] + 30
 
 
-@pytest.mark.parametrize("name", ["cheetah-run", "humanoid-walk"])
-def test_the_skybox_faces_that_are_not_written_are_out_of_view(name):
+@pytest.mark.parametrize(
+    ("name", "quality"),
+    [("cheetah-run", "fast"), ("humanoid-walk", "fast"), pytest.param("walker-run", "full", marks=pytest.mark.slow)],
+)
+def test_the_skybox_faces_that_are_not_written_are_out_of_view(name, quality):
     config = DistractorConfig("synthetic", num_videos=1, camera_scale=0.7)
-    with contextlib.closing(fast_env(name, renders=("distractor",), distractors=config, image_size=32)) as env:
+    options = {"renders": ("distractor",), "distractors": config, "image_size": 32, "quality": quality}
+    with contextlib.closing(fast_env(name, **options)) as env:
         frames = [env.reset(seed=seed)[0] for seed in range(40)]
         env._faces_in_view = lambda: range(6)
         assert_same(frames, [env.reset(seed=seed)[0] for seed in range(40)])
