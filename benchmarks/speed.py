@@ -76,9 +76,10 @@ class Row:
     prepare: Callable[[Path, int], None] | None = None  # writes so many items into the folder; it is not timed
 
 
-def render(env: str, train: int, test: int, length: int) -> Row:
-    sizes = f"--train-transitions {train}x --test-transitions {test}x --shard-transitions {train} --episode-length"
-    return Row(f"make_dataset.py --env {env} --laptop {sizes} {length}", train + test)
+def render(env: str, episodes: int, steps: int) -> Row:
+    """So many train episodes, and two for testing."""
+    sizes = f"--train-transitions {episodes * steps}x --test-transitions {2 * steps}x --episode-length {steps}x"
+    return Row(f"make_dataset.py --env {env} --laptop {sizes} --shard-transitions {5 * steps}x", (episodes + 2) * steps)
 
 
 def on_dataset(command: str, frames: int, prepare: Callable[[Path, int], None] = inputs.repeated) -> Row:
@@ -96,8 +97,8 @@ def loader(batches: str) -> Row:
 
 def method(script: str, flags: str = "", prepare: Callable[[Path, int], None] | None = None) -> Row:
     """All stages of --laptop, and a short rollout."""
-    training = "--lam-updates 5x --decoder-updates 10x --policy-updates 10x --num-labels 20x"
-    evaluation = "--probe-size 4x --eval-episodes 1 --eval-steps 5x"
+    training = "--lam-updates 2x --decoder-updates 5x --policy-updates 5x --num-labels 20x"
+    evaluation = "--probe-size 2x --eval-episodes 1 --eval-steps 2x"
     command = f"{script}.py --laptop {RENDERED} {training} {evaluation} {flags}"
     return Row(command, 200, needs="render-cheetah", prepare=prepare)
 
@@ -119,13 +120,13 @@ def importer(flags: str, prepare: Callable[[Path, int], None]) -> Row:
 
 RENDERED = "--data-dir ../render-cheetah/data"
 DISTILL = "--distill --label-episodes 7 --label-frames 1 --student-updates 10x"
-SLOTS = "--dino-weights random --slots-starts 1 --slots-updates 10x --lam-labels 60x"
+SLOTS = "--dino-weights random --slots-starts 1 --slots-updates 4x --lam-labels 60x"
 # A row comes after the one that it needs.
 ROWS = {
     "start": Row("masklam.py --help", 0),
     "reproduce-dry-run": Row("reproduce.py defaults --laptop --dry-run", 0),
-    "render-cheetah": render("cheetah-run", 200, 40, 20),
-    "render-push": render("push", 40, 20, 20),
+    "render-cheetah": render("cheetah-run", 10, 20),
+    "render-push": render("push", 2, 10),
     "masks-tracked": on_dataset("make_masks.py --resolution 256", 4, inputs.shortened),
     "masks-distilled": on_dataset(f"make_masks.py --resolution 256 {DISTILL}", 200),
     "import-videos": importer("videos source --name mine --actions actions", inputs.videos),
@@ -139,7 +140,7 @@ ROWS = {
     "masklam": method("masklam"),
     "lapo": method("lapo"),
     "laom_labels": method("laom_labels", "--lam-labels 60x"),
-    "laof": method("laof", "--raft-checkpoint raft.pth --flow-transitions 4x", inputs.raft),
+    "laof": method("laof", "--raft-checkpoint raft.pth --flow-transitions 2x", inputs.raft),
     "lapo_slots": method("lapo_slots", SLOTS),
     "label_actions": on_dataset("label_actions.py --env cheetah-run --num-labels 100x --code-updates 10x", 200),
     "TrainedRun.masks": trained_run("masks", 300),
