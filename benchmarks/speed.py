@@ -91,8 +91,8 @@ def loader(batches: str) -> Row:
     imports = "import itertools, torch; from common.data import Dataset, shuffled"
     dataset = "dataset = Dataset('../render-cheetah/data', 'cheetah-run', 'train', fields=['masks'], max_offset=10)"
     epochs = f"itertools.chain.from_iterable({batches} for _ in itertools.count())"
-    program = f"{imports}; {dataset}; all(itertools.islice({epochs}, 30x))"
-    return Row(f'-c "{program}"', 30 * 256, "samples", "render-cheetah")
+    program = f"{imports}; {dataset}; all(itertools.islice({epochs}, 50x))"
+    return Row(f'-c "{program}"', 50 * 128, "samples", "render-cheetah")
 
 
 def method(script: str, flags: str = "", prepare: Callable[[Path, int], None] | None = None) -> Row:
@@ -134,9 +134,9 @@ ROWS = {
     "import-arrays": importer("arrays source.npz --name mine --episode-ends ids", inputs.arrays),
     "import-authors": importer("authors cheetah-run --from source", inputs.authors),
     "loader-shuffled": loader(
-        "shuffled(dataset, ['frames', 'masks'], batch_size=256, seed=1, device=torch.device('cpu'), max_offset=10)"
+        "shuffled(dataset, ['frames', 'masks'], batch_size=128, seed=1, device=torch.device('cpu'), max_offset=10)"
     ),
-    "loader-torch": loader("torch.utils.data.DataLoader(dataset, 256, shuffle=True, drop_last=True)"),
+    "loader-torch": loader("torch.utils.data.DataLoader(dataset, 128, shuffle=True, drop_last=True)"),
     "masklam": method("masklam"),
     "lapo": method("lapo"),
     "laom_labels": method("laom_labels", "--lam-labels 60x"),
