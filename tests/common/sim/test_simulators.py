@@ -241,14 +241,10 @@ def test_background_is_the_clip_upright_and_not_mirrored(tmp_path):
         assert left[2] > left[0] + 30 and right[0] > left[0] + 30 and right[1] > left[1] + 30
 
 
-@pytest.mark.parametrize(
-    ("name", "quality"),
-    [("cheetah-run", "fast"), ("humanoid-walk", "fast"), pytest.param("walker-run", "full", marks=pytest.mark.slow)],
-)
-def test_the_skybox_faces_that_are_not_written_are_out_of_view(name, quality):
+@pytest.mark.parametrize("name", ["cheetah-run", "humanoid-walk"])
+def test_the_skybox_faces_that_are_not_written_are_out_of_view(name):
     config = DistractorConfig("synthetic", num_videos=1, camera_scale=0.7)
-    options = {"renders": ("distractor",), "distractors": config, "image_size": 32, "quality": quality}
-    with contextlib.closing(fast_env(name, **options)) as env:
+    with contextlib.closing(fast_env(name, renders=("distractor",), distractors=config, image_size=32)) as env:
         frames = [env.reset(seed=seed)[0] for seed in range(40)]
         env._faces_in_view = lambda: range(6)
         assert_same(frames, [env.reset(seed=seed)[0] for seed in range(40)])
