@@ -9,7 +9,7 @@ import torch
 from torch import Tensor, nn
 
 from laptop_recipe.blocks import TRUNKS, Patches
-from laptop_recipe.networks import CURRENT, LATER, NEXT, code_mlp, frame_encoder
+from laptop_recipe.networks import CURRENT, NEXT, code_mlp, frame_encoder, with_changes
 
 
 def with_patches(base: Any) -> type:
@@ -35,12 +35,14 @@ class FrameEncoder(nn.Sequential):
             window = augment(window.flatten(1, 2)).unflatten(1, (-1, 3))
         return window, window[:targets, NEXT]
 
+    def codes(self, window: Tensor) -> Tensor:
+        """The code of each frame, (B, F, code_dim)."""
+        return self(window.flatten(0, 1)).unflatten(0, window.shape[:2])
+
     def embed(self, window: Tensor) -> tuple[Tensor, Tensor]:
-        """The code of frame t with the differences between the codes, and the codes of the current stack."""
-        codes = self(window.flatten(0, 1)).unflatten(0, window.shape[:2])
-        current = codes[:, CURRENT]
-        changes = torch.cat([current, codes[:, LATER]], dim=1).diff(dim=1)
-        return torch.cat([codes[:, 2], changes.flatten(1)], dim=1), current.flatten(1)
+        """The input of the action head, and the codes of the current stack."""
+        codes = self.codes(window)
+        return with_changes(codes), codes[:, CURRENT].flatten(1)
 
 
 class ActionHead(nn.Sequential):
@@ -48,6 +50,9 @@ class ActionHead(nn.Sequential):
 
     def __init__(self, context_dim: int, x_dim: int, dim: int, out_dim: int) -> None:
         super().__init__(*code_mlp(context_dim, dim, out_dim))
+
+    def from_codes(self, codes: Tensor) -> Tensor:
+        return self(with_changes(codes))
 
 
 class CodeHead(nn.Sequential):

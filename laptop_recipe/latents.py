@@ -5,6 +5,8 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable, Iterable
 from functools import partial
+from inspect import ismethod
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -20,6 +22,13 @@ from laptop_recipe.cloning import CHUNK, FRAME_CHUNK, in_chunks
 OFFSETS = (-3, -1, 0, 1, 2, 4)  # of the latent actions that the decoder sees: a torque shows in the steps after it
 COMPARED = 64  # transitions on which `by_frame` must agree with the script's `encode`
 ROUNDING = 1e-4
+
+
+def frame_idm(model: nn.Module) -> SimpleNamespace | None:
+    """The first `codes` and the first `from_codes` among a model's modules, if it has both."""
+    names = ("codes", "from_codes")
+    parts = {name: getattr(each, name) for each in [*model.modules()][::-1] for name in names if hasattr(each, name)}
+    return SimpleNamespace(**parts) if len(parts) == len(names) and all(map(ismethod, parts.values())) else None
 
 
 @torch.inference_mode()
@@ -68,7 +77,7 @@ class Latents:
         windows = copy.copy(dataset)
         windows.offset = max(offset, dataset.offset)
         infer = partial(evaluation.outputs, encode, windows, fields, device=device)
-        idm = next((each for each in model.modules() if hasattr(each, "from_codes")), None) if model else None
+        idm = frame_idm(model) if model else None
         if idm and inputs and dataset.cached is None and set(fields) <= dataset.sources.keys():
             # A copy of a script may do more between the frames and z than its IDM does, which this comparison shows.
             faster, first = partial(by_frame, idm, inputs, windows, fields, device), dataset.transitions[:COMPARED]

@@ -134,7 +134,7 @@ def test_laof_computes_each_flow_once_and_resumes_with_the_same_batches(train_se
 
 
 @pytest.mark.parametrize(
-    ("script", "changes", "offset"), [(laof, {}, 1), (lapo_slots, TOY_DINO, 3)], ids=["laof", "lapo_slots"]
+    ("script", "changes", "offset"), [(laom_labels, {}, 4), (laof, {}, 1), (lapo_slots, TOY_DINO, 3)]
 )
 def test_a_splits_latent_actions_need_no_window_of_each_transition(script, changes, offset, train_set):
     args, model = build(script, **changes)
