@@ -1,6 +1,6 @@
 """The CPU time, wall time and peak memory of all that users call, on a small input and on one ten times as large.
 
-    python -m benchmarks.speed                          # the whole table, in about nine core-minutes
+    python -m benchmarks.speed                          # the whole table, in about ten core-minutes
     python -m benchmarks.speed --rows 'import-*' export_latents
     python -m benchmarks.speed --checkout ../other --out other.json
     python -m benchmarks.speed --before other.json      # beside another commit
@@ -120,7 +120,7 @@ def importer(flags: str, prepare: Callable[[Path, int], None]) -> Row:
 
 RENDERED = "--data-dir ../render-cheetah/data"
 DISTILL = "--distill --label-episodes 7 --label-frames 1 --student-updates 10x"
-SLOTS = "--dino-weights random --slots-starts 1 --slots-updates 4x --lam-labels 60x"
+SLOTS = "--dino-weights random --dino-image-size 56 --slots-starts 1 --slots-updates 4x --lam-labels 60x"
 # A row comes after the one that it needs.
 ROWS = {
     "start": Row("masklam.py --help", 0),
@@ -266,7 +266,8 @@ def main(args: Args, flags: list[str]) -> None:
     if not (checkout / "masklam.py").exists():
         raise UserError(f"--checkout {args.checkout} has no masklam.py")
     before = read_json(args.before)["rows"] if args.before else {}
-    record = origin("torch") | {"machine": machine(), "cores": cpu_count(), "threads": os.getenv("OMP_NUM_THREADS")}
+    record: Record = origin("torch") | {"machine": machine(), "cores": cpu_count()}
+    record["threads"] = os.getenv("OMP_NUM_THREADS")
     record["timed_commit"] = code_version(checkout / "masklam.py")
     if args.methods:
         record["training"] = {method: stage_1(method, args, flags) for method in args.methods}

@@ -29,7 +29,7 @@ def episodes(frames: int) -> Iterator[tuple[np.ndarray, np.ndarray]]:
     rng = np.random.default_rng(0)
     for _ in range(frames // EPISODE_FRAMES):
         texture = Image.fromarray(rng.integers(200, size=(8, 8, 3), dtype=np.uint8)).resize((SIZE, SIZE))
-        images = np.tile(texture, (EPISODE_FRAMES, 1, 1, 1))
+        images = np.tile(np.asarray(texture), (EPISODE_FRAMES, 1, 1, 1))
         actions = rng.uniform(-1, 1, (EPISODE_FRAMES, ACTION_DIM)).round(4)
         for image, (top, left) in zip(images, (3 * actions[:, :2].cumsum(0)).astype(int) % (SIZE - 16)):
             image[top : top + 16, left : left + 16] = 255
