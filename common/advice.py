@@ -13,8 +13,8 @@ from common.tasks import get_task, is_meta_world
 TRACKING_CPU = 1 / 19  # frames/s of one core, SAM at 1024 pixels
 TRACKING_A100 = 91.5  # frames/s, as Meta reports it for a compiled model
 META_WORLD_BOXES = 4  # of the default prompt
-STUDENT_CPU = 1400 * 64**2  # pixels/s of one core
-DISTILL_SECONDS = 300  # on one core: SAM's labels and the student's training
+STUDENT_CPU = 1000 * 64**2  # pixels/s of one core
+DISTILL_SECONDS = 400  # on one core: SAM's labels and the student's training
 
 
 def duration(seconds: float) -> str:
