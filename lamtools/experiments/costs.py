@@ -18,11 +18,11 @@ TRACKED_FRAMES = {"paper": {"dcs": 10e6, "dmw": 3 * 1.1e6}, "laptop": {"dcs": 60
 TRACKED_FRAMES["quick"] = {"dcs": 18e3, "dmw": 3 * 7.5e3}
 TRACKING_SECONDS = 19  # for a frame on one core
 # The minutes of --laptop on one core of a 2 GHz Xeon. --quick is counted as stage 1 of --laptop.
-DATA_MINUTES = {"dcs": 10, "dmw": 7}
-DISTILL_MINUTES = 9
+DATA_MINUTES = {"dcs": 8, "dmw": 7}
+DISTILL_MINUTES = 7
 STAGE_1_MINUTES = {"laof.py": 22, "lapo_slots.py": 24, "baselines.bc": 0, "baselines.idm": 0, CONTROLS: 5}
 USUAL_STAGE_1_MINUTES = 8
-POLICY_MINUTES = {"dcs": 19, "dmw": 10}  # for each label budget
+POLICY_MINUTES = {"dcs": 14, "dmw": 8}  # for each label budget
 IDM_MINUTES = 3  # the supervised IDM learns anew from each budget
 LAPTOP_GIGABYTES = {"dcs": 0.8, "dmw": 1.3}  # for each render
 PRESET_GIGABYTES = 1.6  # of the largest dataset that a script makes for --laptop, with its masks
