@@ -49,9 +49,9 @@ def train(data_dir, tmp_path, monkeypatch, capsys):
 
 @pytest.mark.parametrize("preset", ["--quick", "--laptop"])
 @pytest.mark.parametrize("title", VARIANTS)
-def test_a_variant_of_the_manual_changes_the_loss(title, preset, train):
+def test_a_variant_of_the_manual_changes_the_loss(title, preset, train, monkeypatch):
     if title == "Pretrained encoder":
-        require_resnet()
+        require_resnet(monkeypatch)
     flags = f"{preset} --stages all --num-labels 50" if title == "Another policy loss" else preset
     plain, _ = train(flags)
     apply_example(title)
@@ -67,15 +67,18 @@ def apply_example(title):
         edit("mine.py", old, new)
 
 
-def require_resnet():
+def require_resnet(monkeypatch):
+    """The pretrained weights. timm then reads them from the cache, so that no second request can fail."""
     try:
-        return load_file(hub.download("timm/resnet18.a1_in1k", "model.safetensors"))
+        weights = load_file(hub.download("timm/resnet18.a1_in1k", "model.safetensors"))
     except UserError as error:
         pytest.skip(str(error))
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", True)
+    return weights
 
 
-def test_a_pretrained_encoder_keeps_its_weights_or_the_run_warns(train):
-    pretrained = require_resnet()["layer4.1.conv2.weight"]
+def test_a_pretrained_encoder_keeps_its_weights_or_the_run_warns(train, monkeypatch):
+    pretrained = require_resnet(monkeypatch)["layer4.1.conv2.weight"]
     apply_example("Pretrained encoder")
     assert train("--laptop --lam-lr 0")[1] == []
     assert torch.load(RUN / "lam.pt")["model"]["idm.0.layer4.1.conv2.weight"].equal(pretrained)
