@@ -77,7 +77,8 @@ def test_the_manual_has_the_tables_of_our_records():
     means = tables["NMSE on the paper's episodes"].set_index("method")["Control Suite"]
     assert all(f"{means[method].split()[0]} for {method}" in readme for method in ("MaskLAM", "LAPO"))
     scores = tables["Score against labels"].set_index("method")["Control Suite"]
-    assert all(f"{scores[f'{name}: 128,000']} for {name}" in readme for name in ("MaskLAM", "behavior cloning"))
+    for name in ("MaskLAM", "LAPO", "behavior cloning"):
+        assert f"{scores[f'{name}: 128,000']} for {name}" in readme
     counts = Counter(tables["Claims"].verdict)
     assert all(f" {count} {verdict}" in readme for verdict, count in counts.items())
 
