@@ -58,7 +58,9 @@ def lines(values: pd.DataFrame, varied: str, title: str, levels: pd.DataFrame) -
         for label, line in part.groupby("label", observed=True):
             color = f"C{labels.index(label)}"
             style = {"marker": "o", "ms": 4} if len(line) > 1 else {"marker": "*", "ms": 10, "ls": "", "zorder": 3}
-            handles[label] = axis.errorbar(line.x, line["mean"], line.ci95, color=color, elinewidth=0.7, **style)
+            handle = axis.errorbar(line.x, line["mean"], line.ci95, color=color, elinewidth=0.7, **style)
+            if len(line) > 1 or label not in handles:
+                handles[label] = handle
         for level in levels[levels.task == task].itertuples():
             handles[level.label] = axis.axhline(level.mean, linestyle="--", color=f"C{labels.index(level.label)}")
         ticks = np.unique(part.x)

@@ -6,12 +6,14 @@ from pathlib import Path
 import pandas as pd
 import pytest
 import torch
+from matplotlib.lines import Line2D
 from torch import nn
 from written_runs import compare, labels, write_run
 
 import make_figures
 import reproduce
 from common.cli import UserError, write_json
+from lamtools.experiments import plots, tables
 from lamtools.experiments.model_figures import eigen_cam
 from lamtools.experiments.paper import DCS
 from lamtools.experiments.records import ORIGIN, add_to_record, describe, read_record
@@ -262,3 +264,12 @@ def test_eigen_cam_looks_where_the_features_are():
     window = torch.zeros(1, 4, 3, 8, 8)
     window[..., 2, 5] = 1
     assert eigen_cam(model, window)[0].flatten().argmax() == 2 * 8 + 5
+
+
+def test_a_row_that_is_a_line_on_any_task_is_a_line_in_the_legend():
+    points = [("walker-run", 4000), ("walker-run", 32000), ("hopper-hop", 4000)]
+    shared = {"label": "IDM", "render": "distractor", "seed": 1, "score": 0.1}
+    values = tables.values_of(pd.DataFrame([shared | {"env": env, "x": x} for env, x in points]), ["score"])
+    legend = plots.lines(values, "labels", "", values[:0]).legends[0]
+    markers = {line.get_marker() for line in legend.findobj(Line2D)}
+    assert "o" in markers and "*" not in markers
