@@ -82,7 +82,7 @@ def main(args: Args) -> None:
         pictures.save(plots.bars(main_values, title), args.figures / "main-table.png")
         probes = tables.values_of(benchmark_runs(), ["nmse", "counterfactual_k4"])
         pictures.save(plots.bars(probes, title), args.figures / "benchmark.png")
-        scores, title = label_scores(), "Score against the number of labels"
+        scores, title = label_scores(), "Score against labels; a bar spans the 95% interval over seeds"
         pictures.save(plots.lines(scores, "labels", title, scores[:0]), args.figures / "label-budget.png")
 
 
