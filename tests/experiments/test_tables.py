@@ -185,7 +185,8 @@ def test_sweeps_have_their_own_tables_and_curves():
 def test_the_label_budgets_stand_beside_the_published_scores(capsys):
     for env in DCS:
         write_run("runs/labels", "masklam", env, PRESET, 1, 0.1, {4000: 0.1, 32000: 0.2, 128000: 0.3})
-        write_run("runs/labels", "masklam", env, PRESET, 2, 0.1, {32000: 0.2})
+        for seed in (2, 3):
+            write_run("runs/labels", "masklam", env, PRESET, seed, 0.1, {32000: 0.2})
     write_run("runs/labels", "lapo", "walker-run", PRESET, 1, 0.1, {32000: 0.1})
     reproduce.main(*reproduce.parse("label-budget --laptop --table".split()))
     out = squeezed(capsys.readouterr().out)
