@@ -30,7 +30,7 @@ from lamtools.experiments.paper import SUITES
 from lamtools.experiments.records import Line, describe, read_runs, run_folders
 from lamtools.experiments.reports import differences_from_record, preset_of, recorded
 from lamtools.experiments.rows import BASELINES, SWEEPS, choose_rows, name_rows
-from lamtools.robot.sources import escaped
+from lamtools.recordings.sources import escaped
 from trained.loading import find_run
 
 PICTURED = ("cheetah-run", "push")

@@ -43,7 +43,7 @@ from common.cli import UserError, keep_settings, read_json, write_json
 from common.data import Dataset
 from common.device import get_device
 from lamtools.importers.mask_import import import_masks
-from lamtools.robot import aligned
+from lamtools.recordings import aligned
 from lamtools.segmentation import sam
 from lamtools.segmentation.carry import Carrier
 from lamtools.segmentation.distill import train_student

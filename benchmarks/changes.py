@@ -1,4 +1,4 @@
-"""What an ordinary day does to a camera's frames, up to the tolerances of lamtools/robot/scene.py."""
+"""What an ordinary day does to a camera's frames, up to the tolerances of lamtools/recordings/scene.py."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Collection
 import cv2
 import numpy as np
 
-from lamtools.robot.scene import DEGREES, DRIFT, GAIN, SHIFT, ZOOM, camera_move, warped
+from lamtools.recordings.scene import DEGREES, DRIFT, GAIN, SHIFT, ZOOM, camera_move, warped
 
 KINDS = ("shift", "turn", "zoom", "gain", "drift")
 CAMERAS = {"none": (), **{kind: (kind,) for kind in KINDS}, "all": KINDS}

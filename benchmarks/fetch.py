@@ -38,7 +38,7 @@ from common.cli import UserError, atomic_path, keep_settings, read_json, write_j
 from common.data import Dataset
 from common.intervals import rate_interval
 from common.video import write_h264
-from lamtools.robot import labels
+from lamtools.recordings import labels
 from trained.control import Controller
 
 FPS = 25

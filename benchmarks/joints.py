@@ -24,7 +24,7 @@ from common.arguments import parse_flags
 from common.cli import UserError
 from common.data import open_split
 from common.masks import unpack_masks
-from lamtools.robot.column_probe import ColumnProbe
+from lamtools.recordings.column_probe import ColumnProbe
 from trained.loading import load_run
 
 STRIDE = 2  # transitions per frame of the GIF

@@ -15,7 +15,7 @@ from torch import Tensor
 from common import evaluation
 from common.cli import UserError
 from common.data import NO_LABELS, Batch, Dataset, open_split
-from lamtools.robot.ridge import ridge_errors
+from lamtools.recordings.ridge import ridge_errors
 from trained.loading import dataset_meta
 from trained.probe_data import NOW, PROBED_STEPS, SPAN
 

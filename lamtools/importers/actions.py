@@ -19,7 +19,7 @@ from lamtools.importers.left_out import ChoiceError
 from lamtools.importers.recordings import Log, Recording, Settings
 from lamtools.importers.sources import Exported
 from lamtools.importers.tables import MAX_COLUMNS, MISSING, NUMBER, Table, column_name, is_number, read_table
-from lamtools.robot.sources import unescaped
+from lamtools.recordings.sources import unescaped
 
 INDEX = re.compile(r"|unnamed_0|i|id|idx|index|(frame|row|sample|step|time_?step)s?_?(id|idx|index|no|nr|num|number)?")
 END_FLAG = r"(is_|ep_|episode_)?(done|terminal|(termin|trunc)at(ed|ion)|timeout)s?|is_(first|last)"

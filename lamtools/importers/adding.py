@@ -22,7 +22,7 @@ from lamtools.importers import resume
 from lamtools.importers.identity import NothingNewError
 from lamtools.importers.recordings import SPLITS, Inherited, Settings
 from lamtools.importers.sources import frame_sources, shard_paths, write_listing
-from lamtools.robot.sources import episode_lengths, file_stem, read_listing, source_file
+from lamtools.recordings.sources import episode_lengths, file_stem, read_listing, source_file
 
 Source = TypeVar("Source", bound=Settings)
 Meta = dict[str, Any]

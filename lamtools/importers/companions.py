@@ -17,7 +17,7 @@ from lamtools.importers.left_out import some_of
 from lamtools.importers.recordings import SPLITS, Recording, Settings
 from lamtools.importers.sources import INDEX, Exported, read_index, table_stem
 from lamtools.importers.stores import is_dataset
-from lamtools.robot.sources import file_stem
+from lamtools.recordings.sources import file_stem
 
 
 def find_companion(folder: Path, clip: Path, root: Path, suffixes: tuple[str, ...]) -> Path | None:

@@ -22,7 +22,7 @@ from lamtools.importers.episodes import make_episodes
 from lamtools.importers.masks import Masks, same_aspect
 from lamtools.importers.recordings import SPLITS, Recording, Settings
 from lamtools.importers.sources import LISTING_COLUMNS, write_listing
-from lamtools.robot.sources import read_listing, source_file
+from lamtools.recordings.sources import read_listing, source_file
 
 BUFFER_BYTES = 16_000_000
 

@@ -18,7 +18,7 @@ from lamtools.importers.content import thumbnail
 from lamtools.importers.left_out import some_of
 from lamtools.importers.recordings import SPLITS, Recording, Settings
 from lamtools.importers.sources import fingerprints, frame_sources, shard_paths
-from lamtools.robot.sources import UNKNOWN_FRAME, episode_lengths
+from lamtools.recordings.sources import UNKNOWN_FRAME, episode_lengths
 
 SAMPLES = 6
 SIDE = 16  # pixels of a thumbnail

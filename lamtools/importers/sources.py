@@ -16,7 +16,7 @@ import pandas as pd
 from common import action_columns, media
 from common.cli import UserError, atomic_path, read_json, write_json
 from common.media import naming
-from lamtools.robot.sources import Sources, episode_lengths, escaped, file_stem, read_listing, source_file
+from lamtools.recordings.sources import Sources, episode_lengths, escaped, file_stem, read_listing, source_file
 
 if TYPE_CHECKING:
     from common.data import Dataset

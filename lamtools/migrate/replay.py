@@ -18,7 +18,7 @@ from lamtools.importers.lerobot import Lerobot, read_lerobot
 from lamtools.importers.recordings import Recording
 from lamtools.importers.resume import source_kind
 from lamtools.importers.videos import Videos, read_videos
-from lamtools.robot.sources import UNKNOWN_FRAME
+from lamtools.recordings.sources import UNKNOWN_FRAME
 
 IRRELEVANT = {"folder", "action", "actions", "action_columns", "action_shift", "masks", "mask_labels", "pixel_range"}
 

@@ -15,7 +15,7 @@ from tqdm import tqdm
 from common.advice import duration
 from common.cli import UserError, write_arrays
 from common.data import Dataset
-from lamtools.robot.aligned import Relit
+from lamtools.recordings.aligned import Relit
 from lamtools.segmentation import sam
 from lamtools.segmentation.carry import Carrier
 from lamtools.segmentation.student import Student

@@ -12,8 +12,8 @@ from torch import Tensor
 from common import pictures
 from common.data import Dataset, normalise, open_arrays
 from common.masks import count_pixels, iou
-from lamtools.robot.aligned import MAX_NAMES
-from lamtools.robot.sources import recording_names
+from lamtools.recordings.aligned import MAX_NAMES
+from lamtools.recordings.sources import recording_names
 from lamtools.segmentation.distill import agreement
 from lamtools.segmentation.frame_prompts import FrameId
 from lamtools.segmentation.motion import draw_clips, report_still, sample_clips

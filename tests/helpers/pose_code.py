@@ -3,7 +3,7 @@
 from unittest import mock
 
 import label_actions
-from lamtools.robot.pose import PoseCode
+from lamtools.recordings.pose import PoseCode
 
 
 def pose_code_only():

@@ -35,7 +35,7 @@ from scipy.spatial.transform import Rotation
 from common import media
 from common.cli import UserError
 from lamtools.importers.sources import frame_sources
-from lamtools.robot.sources import dataset_frame, read_listing
+from lamtools.recordings.sources import dataset_frame, read_listing
 
 
 def write_rates(folder, *rates, first=0):

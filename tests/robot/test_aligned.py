@@ -16,7 +16,7 @@ import label_actions
 from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json
 from common.data import Dataset
-from lamtools.robot import aligned
+from lamtools.recordings import aligned
 
 
 def episodes(seeds, length=20, **options):

@@ -16,8 +16,8 @@ from benchmarks import joints
 from common import pictures
 from common.cli import UserError
 from common.data import Dataset
-from lamtools.robot.column_probe import ColumnProbe, changes, describe
-from lamtools.robot.ridge import ridge_predictions
+from lamtools.recordings.column_probe import ColumnProbe, changes, describe
+from lamtools.recordings.ridge import ridge_predictions
 
 IMPORT = "import_data.py videos {0}/frames --actions {0}/actions --masks {0}/masks --size 16 --test 0.3 --workers 1"
 IDLE = "idle $_$ [0]"
@@ -122,7 +122,7 @@ def test_tiny_recordings(episodes, length):
 def test_a_run_that_is_stopped_in_the_report_gives_it_on_resuming(source):
     command = f"masklam.py {FAST} --data-dir {source}/data --variant x --predict-later --max-offset 3"
     with (
-        mock.patch("lamtools.robot.column_probe.draw_actions", side_effect=InterruptedError),
+        mock.patch("lamtools.recordings.column_probe.draw_actions", side_effect=InterruptedError),
         pytest.raises(InterruptedError),
     ):
         python(command)

@@ -26,8 +26,8 @@ from common.cli import UserError, read_json, write_arrays
 from common.data import Dataset, open_arrays
 from common.run import Run, read_checkpoint, read_metrics
 from lamtools.experiments.records import read_runs
-from lamtools.robot import labels, pose
-from lamtools.robot.scene import Scene, Tracker
+from lamtools.recordings import labels, pose
+from lamtools.recordings.scene import Scene, Tracker
 from trained.control import Controller, scene_of
 
 pytestmark = pytest.mark.slow

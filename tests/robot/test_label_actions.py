@@ -20,7 +20,7 @@ from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
 from common.masks import dilate
 from label_actions import learned_coder
-from lamtools.robot import pose
+from lamtools.recordings import pose
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,7 @@ from common.action_columns import Column
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
 from label_actions import learned_coder
-from lamtools.robot import borrowed, coverage, learned_code
+from lamtools.recordings import borrowed, coverage, learned_code
 from trained.control import Controller
 
 ARGS = label_actions.Args("task", align=False)

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 from sklearn.linear_model import Ridge
 
-from lamtools.robot.ridge import PENALTIES, ridge_errors, ridge_path
+from lamtools.recordings.ridge import PENALTIES, ridge_errors, ridge_path
 
 
 @pytest.mark.parametrize("width", [5, 60])

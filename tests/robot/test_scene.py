@@ -8,7 +8,7 @@ from PIL import Image, ImageOps
 
 from benchmarks.changes import KINDS, Change
 from common.media import as_square
-from lamtools.robot.scene import MIN_MATCH, Scene, Tracker, camera_move, distance, is_near, reduced, warped
+from lamtools.recordings.scene import MIN_MATCH, Scene, Tracker, camera_move, distance, is_near, reduced, warped
 
 ON_DESK = desk.ROWS >= desk.HORIZON
 RED = np.uint8([175, 30, 20])  # of the disk

@@ -14,7 +14,7 @@ from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json
 from common.data import Dataset
 from common.masks import iou
-from lamtools.robot import aligned
+from lamtools.recordings import aligned
 from lamtools.segmentation import sam, teacher
 from lamtools.segmentation.student import Student, save_student
 from trained.inference import TrainedRun

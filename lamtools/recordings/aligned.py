@@ -19,7 +19,7 @@ import scipy.ndimage
 import torch
 
 from common.data import Dataset
-from lamtools.robot.scene import (
+from lamtools.recordings.scene import (
     IDENTITY,
     MIN_MATCH,
     OTHER_COLOR,
@@ -31,7 +31,7 @@ from lamtools.robot.scene import (
     ungained,
     warped,
 )
-from lamtools.robot.sources import recording_names
+from lamtools.recordings.sources import recording_names
 
 PROBES = 7  # frames of an episode that tell where its camera stands
 CANDIDATES = 32  # episodes among which the most typical is chosen

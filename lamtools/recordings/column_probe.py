@@ -15,9 +15,9 @@ import torch
 from common import action_columns
 from common.data import Batch, Dataset
 from common.evaluation import MIN_VARIANCE, outputs, without_future
-from lamtools.robot.action_figure import draw_actions
-from lamtools.robot.labels import USELESS
-from lamtools.robot.ridge import ridge_predictions
+from lamtools.recordings.action_figure import draw_actions
+from lamtools.recordings.labels import USELESS
+from lamtools.recordings.ridge import ridge_predictions
 
 MAX_SAMPLES = 4000  # of each split
 MAX_WIDTH = 1024  # dimensions of z that are read; the fit's cost is cubic in them

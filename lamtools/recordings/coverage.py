@@ -10,7 +10,7 @@ import pandas as pd
 from sklearn.metrics import pairwise_distances
 
 from common.data import Dataset
-from lamtools.robot.sources import recording_names
+from lamtools.recordings.sources import recording_names
 
 POSES = 16  # of each episode, evenly spaced
 MAX_EPISODES = 500  # among which the next ones are chosen

@@ -17,8 +17,8 @@ from torch import Tensor, nn
 from tqdm import trange
 
 from common.data import Dataset
-from lamtools.robot import parts
-from lamtools.robot.pose import GRID, PoseCode
+from lamtools.recordings import parts
+from lamtools.recordings.pose import GRID, PoseCode
 
 UPDATES = 2000
 MAX_SAMPLES = 30_000  # frames to train on

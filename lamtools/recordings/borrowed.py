@@ -22,9 +22,9 @@ from common.action_columns import Column
 from common.cli import UserError
 from common.data import Dataset, consecutive_groups
 from common.tasks import get_task
-from lamtools.robot.aligned import Aligned
-from lamtools.robot.scene import Scene
-from lamtools.robot.sources import source_file
+from lamtools.recordings.aligned import Aligned
+from lamtools.recordings.scene import Scene
+from lamtools.recordings.sources import source_file
 
 MAX_RANGE_RATIO = 8  # of two datasets' ranges of a column; centimeters and millimeters differ by more
 DOUBTFUL_RANGE_RATIO = 2

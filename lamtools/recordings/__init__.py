@@ -1,0 +1,1 @@
+"""The scene, sources and probes of imported videos."""

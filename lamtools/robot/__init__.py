@@ -1,1 +1,0 @@
-"""What the three side scripts share: inferred actions, codes of the pose, alignment and pauses."""
