@@ -23,7 +23,7 @@ from common import action_files
 from common.arguments import parse_flags
 from common.cli import write_json
 from common.data import Dataset, open_split
-from lamtools.recordings import labels, pose
+from robots import labels, pose
 
 OFFSETS = (0, -4, 2, 4, 8)  # frames, relative to t
 MAX_SIZE = 64  # pixels, to which larger frames are reduced

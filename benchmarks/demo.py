@@ -13,7 +13,6 @@ from pathlib import Path
 import numpy as np
 import torch
 
-import keypoint_policy
 from common.arguments import parse_flags
 from common.cli import UserError
 from common.evaluation import episode_seed
@@ -21,6 +20,7 @@ from common.installation import ROOT
 from common.sim.distractors import DistractorConfig
 from common.sim.envs import DistractingEnv, make_env
 from common.video import write_video
+from robots import keypoint_policy
 from trained.loading import load_weights
 
 TASK = "push"

@@ -24,8 +24,6 @@ import pandas as pd
 import tyro
 
 import import_data
-import keypoint_policy
-import label_actions
 import make_masks
 import masklam
 from benchmarks import fetch_sim, laptop_idm
@@ -38,7 +36,7 @@ from common.cli import UserError, atomic_path, keep_settings, read_json, write_j
 from common.data import Dataset
 from common.intervals import rate_interval
 from common.video import write_h264
-from lamtools.recordings import labels
+from robots import keypoint_policy, label_actions, labels
 from trained.control import Controller
 
 FPS = 25

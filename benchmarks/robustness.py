@@ -25,8 +25,6 @@ import pandas as pd
 import tyro
 
 import import_data
-import keypoint_policy
-import label_actions
 import make_dataset
 import make_masks
 from benchmarks import demo
@@ -42,6 +40,7 @@ from common.sim.distractors import BackgroundPlayer, DistractorConfig, load_clip
 from common.sim.envs import make_test_env
 from common.tasks import get_task
 from common.video import write_h264
+from robots import keypoint_policy, label_actions
 from trained.control import Controller
 
 DATA = (

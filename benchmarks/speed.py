@@ -145,7 +145,7 @@ ROWS = {
     "laom_labels": method("laom_labels", "--lam-labels 60x"),
     "laof": method("laof", "--raft-checkpoint raft.pth --flow-transitions 2x", inputs.raft),
     "lapo_slots": method("lapo_slots", SLOTS),
-    "label_actions": on_dataset("label_actions.py --env cheetah-run --num-labels 100x --code-updates 10x", 200),
+    "label_actions": on_dataset("-m robots.label_actions --env cheetah-run --num-labels 100x --code-updates 10x", 200),
     "TrainedRun.masks": trained_run("masks", 300),
     "TrainedRun.latent_actions": trained_run("latent_actions", 300),
     "TrainedRun.actions": trained_run("actions", 100),
@@ -202,7 +202,9 @@ def run_row(name: str, scale: int, folder: Path, checkout: Path) -> Record | Non
         row.prepare(folder, scale * row.items)
     command = re.sub(r"\b(\d+)x\b", lambda match: str(scale * int(match[1])), row.command)
     program, *words = shlex.split(command)
-    if not (costs := measure([program if program == "-c" else str(checkout / program), *words], folder, checkout)):
+    if not (
+        costs := measure([program if program in ("-c", "-m") else str(checkout / program), *words], folder, checkout)
+    ):
         return None
     for path in folder.glob("runs/*/*/*/seed1/result.json"):
         costs["stages_s"] = {stage: round(60 * each["minutes"], 2) for stage, each in read_json(path)["stages"].items()}

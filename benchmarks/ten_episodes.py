@@ -36,8 +36,8 @@ DATA = (
 PLAY_TASK = "reach"
 PLAY = "--expert play --train-transitions 4800"  # a minute, at 80 steps a second
 SEGMENTER = ROOT / "pretrained" / "metaworld-segmenter.pt"
-LABEL = "label_actions.py"
-POLICY = "keypoint_policy.py --mask-source sam --eval-episodes 50 --eval-steps 200 --eval-envs 1 --capture-video"
+LABEL = "-m robots.label_actions"
+POLICY = "-m robots.keypoint_policy --mask-source sam --eval-episodes 50 --eval-steps 200 --eval-envs 1 --capture-video"
 EVAL_SEED = 10  # plus the run's seed
 HARD_TASKS = ["reach", "push", "pick-place", "peg-insert-side"]
 

@@ -95,7 +95,8 @@ def require_current(dataset: Dataset, name: str, split: str) -> None:
             continue
         raise UserError(
             f"the {changed} of {inputs.folder} have changed since the actions {name} were inferred. Run "
-            f"label_actions.py with another --name, or after deleting {inputs.folder.parent}/*/*.actions-{name}.h5"
+            f"`python -m robots.label_actions` with another --name, or after deleting "
+            f"{inputs.folder.parent}/*/*.actions-{name}.h5"
         )
 
 
@@ -111,7 +112,7 @@ def read(dataset: Dataset, name: str) -> tuple[np.ndarray, np.ndarray]:
         return dataset.rows["action"], dataset.labelled_transitions
     paths = files(dataset, name)
     if missing := [path for path in paths if not path.exists()]:
-        command = advice.command("label_actions.py", dataset.folder.parent, "--name", name)
+        command = advice.command("robots.label_actions", dataset.folder.parent, "--name", name)
         raise UserError(f"{missing[0]} is missing; make the actions with `{command}`, or use --actions {TRUE}")
     settings = dataset.meta[f"{name} actions"] = read_json(settings_path(dataset, name))
     require_current(dataset, name, dataset.split)

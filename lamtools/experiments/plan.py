@@ -237,7 +237,8 @@ class Plan:
         command = self.command(run.script, folder, "--seed", str(run.seed), *masks, *words_of(run.flags))
         if not self.setup.has_probes or run.script == CONTROLS:
             return command
-        run_dir = self.runs_dir / Path(run.script).stem / run.env / flag_value(run.flags, "variant") / f"seed{run.seed}"
+        name = Path(run.script).stem if run.script.endswith(".py") else run.script.rpartition(".")[2]
+        run_dir = self.runs_dir / name / run.env / flag_value(run.flags, "variant") / f"seed{run.seed}"
         probes = map(read_json, run_dir.glob("evaluations/probes_branches=2000_*.json"))
         if any(not re.search("--branch-masks|--paper-episodes", each["command"]) for each in probes):
             return command

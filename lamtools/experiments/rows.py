@@ -20,8 +20,8 @@ from lamtools.experiments.paper import DCS, DMW, paper_value, suite_of
 from lamtools.experiments.records import Line, dataset_settings
 
 SCRIPTS = {"LAPO": "lapo.py", "LAOM-Labels": "laom_labels.py", "LAOF": "laof.py", "LAPO-Slots": "lapo_slots.py"}
-SCRIPTS |= {"MaskLAM": "masklam.py", "LinearLAM": "linear_lam.py", "BC": "baselines.bc", "IDM": "baselines.idm"}
-METHODS = {script.removesuffix(".py").removeprefix("baselines."): method for method, script in SCRIPTS.items()}
+SCRIPTS |= {"MaskLAM": "masklam.py", "LinearLAM": "robots.linear_lam", "BC": "baselines.bc", "IDM": "baselines.idm"}
+METHODS = {script.removesuffix(".py").rpartition(".")[2]: method for method, script in SCRIPTS.items()}
 BASELINES = ("LAPO", "LAOM-Labels", "LAOF", "LAPO-Slots", "BC", "IDM")
 SWEEPS = ("latent_dim", "occlusion", "mask_dilation")
 ABLATED = (*SWEEPS, "loss_mask", "mask_channel", "input_mask", "max_offset")  # what the paper's experiments vary

@@ -16,9 +16,9 @@ from common import action_columns
 from common.data import Batch, Dataset
 from common.evaluation import MIN_VARIANCE, outputs, without_future
 from lamtools.recordings.action_figure import draw_actions
-from lamtools.recordings.labels import USELESS
 from lamtools.recordings.ridge import ridge_predictions
 
+USELESS = 0.9  # an error of this share of the mean action's is no better than it
 MAX_SAMPLES = 4000  # of each split
 MAX_WIDTH = 1024  # dimensions of z that are read; the fit's cost is cubic in them
 MAX_SHOWN = 600  # transitions of the drawn episode
@@ -143,7 +143,7 @@ def verdict(readings: dict[str, Errors]) -> str:
     if not predicted:
         return f"{where} predicts no action column. Check the masks and the actions' timing, or add data or updates"
     best = ", ".join(f"{name} {errors[name]:.2f}" for name in predicted[:3])
-    advice = "label_actions.py --latents decodes them for all episodes"
+    advice = "python -m robots.label_actions --latents decodes them for all episodes"
     if len(predicted) < len(errors):
         advice = "NMSE also counts the others; import again with --action-kinds NAME=still for those that are idle"
     return (

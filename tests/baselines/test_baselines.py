@@ -11,7 +11,6 @@ import pytest
 import torch
 from tiny_runs import BASELINES, run
 
-import linear_lam
 import masklam
 from baselines import bc, idm, skeleton, supervised
 from common.cli import UserError, write_json
@@ -19,6 +18,7 @@ from common.data import Dataset
 from common.run import read_metrics
 from common.tasks import TASKS
 from laptop_recipe import blocks
+from robots import linear_lam
 
 
 def test_networks_and_training_loop_are_the_methods():

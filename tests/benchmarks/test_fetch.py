@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-import label_actions
 from benchmarks import fetch, fetch_sim, laptop_idm
 from benchmarks.ten_episodes import SEGMENTER
 from common.cli import read_json
+from robots import label_actions
 
 pytestmark = pytest.mark.slow
 

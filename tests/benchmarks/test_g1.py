@@ -10,11 +10,11 @@ import timm
 from checkout import ROOT
 from research import python
 
-import label_actions
 from benchmarks import g1, g1_edits, laptop_idm
 from common import media
 from common.cli import read_json, write_json
 from lamtools.experiments.records import read_record
+from robots import label_actions
 
 
 @pytest.mark.slow

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.slow
         ("masklam.py", "--loss_mask=False --laptop=True --quick=False", "--no-loss-mask --laptop"),
         ("masklam.py", "--loss-mask false --quick True --variant=False", "--no-loss-mask --quick --variant False"),
         ("lapo.py", "--laptop --laptop=0", "--no-laptop"),
-        ("keypoint_policy.py", "--actions=true --align=False", "--actions true --no-align"),
+        ("robots/keypoint_policy.py", "--actions=true --align=False", "--actions true --no-align"),
         ("make_masks.py", "--distill=True", "--distill"),
         ("import_data.py videos a --name b", "--add=True", "--add"),
     ],
@@ -101,7 +101,7 @@ def test_a_run_of_one_latent_dimension_is_exported_only_where_its_data_is_found(
     python(f"masklam.py {FAST} --latent-dim 1 --variant a")
     Path("runs/masklam/d/a/seed1").rename("elsewhere/best")
     monkeypatch.chdir("elsewhere")
-    for command in ("export_latents.py best", f"masklam.py {FAST}", "label_actions.py --env d"):
+    for command in ("export_latents.py best", f"masklam.py {FAST}", "robots/label_actions.py --env d"):
         with pytest.raises(UserError, match=r"elsewhere/data/d .*--data-dir"):
             python(command)
     export_latents.main(export_latents.Args("best", data_dir="../data"))

@@ -21,7 +21,7 @@ from common.limits import limits_of
 from common.tasks import TASKS
 
 SCRIPTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["py-modules"]
-SCRIPTS += ["baselines.bc", "baselines.idm"]
+SCRIPTS += ["baselines.bc", "baselines.idm", "robots.label_actions", "robots.keypoint_policy", "robots.linear_lam"]
 
 
 @pytest.fixture(autouse=True)

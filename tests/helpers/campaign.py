@@ -24,7 +24,7 @@ import torch
 import tyro
 from checkout import ROOT
 from PIL import Image
-from tiny_runs import BASELINES, SCRIPTS, TINY
+from tiny_runs import BASELINES, SCRIPTS, TINY, module_name
 from torchvision.models.optical_flow import raft_small
 
 DISTILL = "--distill --render distractor --resolution 256 --label-episodes 7 --label-frames 2 --student-updates 60"
@@ -34,7 +34,7 @@ COMMANDS = {  # what follows python -m
     "make_masks": "make_masks --name mine --import masks",
     "distill": f"make_masks {DISTILL}",
     "import_data": "import_data videos videos --name own --size 32 --clip-seconds 8",
-    **{script: f"{script} --variant x {TINY} {flags}" for script, flags in SCRIPTS.items()},
+    **{script: f"{module_name(script)} --variant x {TINY} {flags}" for script, flags in SCRIPTS.items()},
     **{script: f"{script} --variant x {flags}" for script, flags in BASELINES.items()},
 }
 

@@ -2,8 +2,8 @@
 
 from unittest import mock
 
-import label_actions
-from lamtools.recordings.pose import PoseCode
+from robots import label_actions
+from robots.pose import PoseCode
 
 
 def pose_code_only():

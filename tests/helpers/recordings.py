@@ -16,14 +16,13 @@ import pandas as pd
 import tyro
 
 import import_data
-import keypoint_policy
-import label_actions
 import make_masks
 from benchmarks.ten_episodes import EVAL_SEED, SEGMENTER
 from common.cli import atomic_path, keep_settings
 from common.data import Dataset
 from common.evaluation import episode_seed
 from common.sim.envs import make_test_env
+from robots import keypoint_policy, label_actions
 from trained.control import Controller
 
 NAME = "recorded"

@@ -38,7 +38,9 @@ def expected(folder: str | Path) -> dict[str, np.ndarray]:
 
 
 def command(line: str) -> None:
-    """Runs `python -m LINE` in this process."""
+    """Runs `python -m LINE` in this process. A stored command may name a script that is now in robots/."""
     words = shlex.split(line)
+    if (ROOT / "robots" / f"{words[0]}.py").exists():
+        words[0] = f"robots.{words[0]}"
     with mock.patch.object(sys, "argv", words), mock.patch.object(arguments, "end_on_interrupt"):
         runpy.run_path(str(ROOT / f"{words[0].replace('.', '/')}.py"), run_name="__main__")

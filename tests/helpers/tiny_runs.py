@@ -36,9 +36,13 @@ SINGLE_FRAMES = "--history 1 --clip-steps 1 --policy-shift 1"
 MOTION = "--warp --frame-codes --predict-later --max-offset 4 --lam-size 16"
 
 
+def module_name(script: str) -> str:
+    return f"robots.{script}" if script == "linear_lam" else script
+
+
 def parse(script: str, *flags: str) -> Any:
     """The arguments of a tiny run."""
-    module = importlib.import_module(script)
+    module = importlib.import_module(module_name(script))
     words = [*BASELINES.get(script, f"{TINY} {SCRIPTS.get(script, '')}").split(), *flags]
     default = module.defaults(value_of(words, "env", "cheetah-run"), has_switch(words, "quick"))
     return tyro.cli(module.Args, default=default, args=words)
@@ -46,6 +50,6 @@ def parse(script: str, *flags: str) -> Any:
 
 def run(script: str, folder: Path, *flags: str) -> None:
     """Runs a script to its end in this process, which saves it the imports."""
-    module = importlib.import_module(script)
+    module = importlib.import_module(module_name(script))
     with contextlib.chdir(folder):
         module.main(parse(script, *flags))

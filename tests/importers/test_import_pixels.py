@@ -27,8 +27,8 @@ from common.cli import UserError, read_json
 from common.data import Dataset
 from lamtools.importers.folders import find_clips
 from lamtools.importers.mask_import import fitted
-from lamtools.recordings.borrowed import require_compatible
 from lamtools.recordings.sources import dataset_frame
+from robots.borrowed import require_compatible
 
 DEPTH = np.where(MASKS, 550, 750).astype(np.uint16)
 

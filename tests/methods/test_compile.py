@@ -29,8 +29,8 @@ CASES = [(script, "paper", "") for script in (*METHODS, "baselines.bc", "baselin
 CASES += [(script, "laptop", "") for script in ("masklam", "baselines.bc", "baselines.idm")]
 CASES += [(script, "laptop", "--stages lam") for script in METHODS if script != "masklam"]  # the rest is shared
 CASES += [("masklam", preset, "--occlusion 0.5 --mask-dilation 1 --stages lam") for preset in ("paper", "laptop")]
-CASES += [("linear_lam", preset, "") for preset in ("paper", "quick")]
-CASES += [("keypoint_policy", preset, "--actions true") for preset in ("paper", "quick")]
+CASES += [("robots.linear_lam", preset, "") for preset in ("paper", "quick")]
+CASES += [("robots.keypoint_policy", preset, "--actions true") for preset in ("paper", "quick")]
 OTHER_FLAGS = [
     ("masklam", "laptop", "--no-warp --predict-mask 1 --fdm-reduction 2 --latent-tanh --mask-norm batch"),
     ("masklam", "laptop", "--idm-mask --stages lam"),

@@ -14,7 +14,6 @@ from kills import kill_while_writing
 from tiny_runs import CLIPS, DECODE_FIRST
 
 import evaluate
-import label_actions
 import make_dataset
 import masklam
 from benchmarks import animation
@@ -26,6 +25,7 @@ from common.run import difference
 from laptop_recipe import cloning
 from laptop_recipe.latents import Latents
 from laptop_recipe.policy import HistoryPolicy
+from robots import label_actions
 from trained.control import Controller
 from trained.inference import TrainedRun
 

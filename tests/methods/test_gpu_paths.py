@@ -13,10 +13,10 @@ import tyro
 from checkout import ROOT, without_users_scripts
 from torchvision.models.optical_flow import raft_large
 
-import label_actions
 import lapo
 from common import pictures
 from lamtools.segmentation.student import Student
+from robots import label_actions
 
 pytestmark = pytest.mark.slow
 
@@ -27,8 +27,8 @@ SCRIPTS = {
     "laom_labels": (3, "--lam-labels 100"),
     "laof": (3, "--raft-iterations 1 --raft-checkpoint raft.pth"),
     "lapo_slots": (4, "--lam-labels 100 --dino-weights random --cache-gb 0"),
-    "linear_lam": (3, ""),
-    "keypoint_policy": (2, "--actions true"),
+    "robots.linear_lam": (3, ""),
+    "robots.keypoint_policy": (2, "--actions true"),
     "baselines.bc": (1, "--encoder strided --swap-backgrounds"),
     "baselines.idm": (2, ""),
 }
@@ -58,7 +58,7 @@ def run_main(script: str, data_dir: Path, updates: int, flags: str) -> None:
 
 
 def test_no_script_is_left_out():
-    scripts = without_users_scripts([*ROOT.glob("*.py"), *ROOT.glob("baselines/*.py")])
+    scripts = without_users_scripts([*ROOT.glob("*.py"), *ROOT.glob("baselines/*.py"), *ROOT.glob("robots/*.py")])
     training = [path for path in scripts if " = Run(" in path.read_text()]
     assert {path.stem for path in training} == {name.rpartition(".")[2] for name in SCRIPTS}
 

@@ -13,7 +13,7 @@ import tiny_runs
 import torch
 import tyro
 from kills import kill_while_writing
-from tiny_runs import SCRIPTS, TINY
+from tiny_runs import SCRIPTS, TINY, module_name
 
 import make_dataset
 from common.cli import UserError
@@ -103,7 +103,7 @@ def test_a_killed_run_ends_with_the_same_bits(script, simulated, whole_run):
     flags = ("--env", "cheetah-run", "--variant", "killed", "--stages", stages)
     words = [*f"{TINY} {SCRIPTS[script]}".split(), *SMALLER.get(script, []), *flags]
     for checkpoint in checkpoints.get(script, ["lam.pt"]):
-        kill_while_writing(f"{script}.py", words, simulated, checkpoint, after=4)
+        kill_while_writing(module_name(script).replace(".", "/") + ".py", words, simulated, checkpoint, after=4)
     run(script, simulated, *flags)
     undisturbed = whole_run(script, "cheetah-run")
     killed = undisturbed.parents[1] / "killed" / "seed1"

@@ -12,12 +12,12 @@ import torch.nn.functional as F
 from tiny_runs import DECODE_FIRST, MOTION
 
 import export_latents
-import label_actions
 import masklam
 from common import evaluation
 from common.data import Dataset
 from common.masks import resize
 from lamtools.experiments.model_figures import eigen_cam
+from robots import label_actions
 from trained.inference import TrainedRun
 
 SCRIPTS = ["lapo", "masklam"]

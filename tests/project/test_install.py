@@ -67,7 +67,7 @@ def test_wheel_is_complete(site):
     assert "lamtools/experiments/paper_numbers.json" in needed
     assert not [name for name in needed if not (site / name).exists()]
     folders = {path.name for path in site.iterdir() if path.is_dir() and path.suffix != ".dist-info"}
-    assert folders == {"baselines", "common", "experts", "lamtools", "laptop_recipe", "pretrained", "trained"}
+    assert folders == {"baselines", "common", "experts", "lamtools", "laptop_recipe", "pretrained", "robots", "trained"}
 
 
 @pytest.fixture

@@ -19,6 +19,7 @@ SCRIPTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptoo
 # From the top down. A module imports from its own folder and from those after it.
 FOLDERS = [
     "benchmarks",
+    "robots",
     "lamtools.migrate",
     "scripts",
     "lamtools.experiments",
@@ -32,7 +33,7 @@ FOLDERS = [
 ]
 SOURCES = {name: ROOT / f"{name}.py" for name in SCRIPTS} | {
     ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): path
-    for folder in ("baselines", "common", "lamtools", "laptop_recipe", "trained")
+    for folder in ("baselines", "common", "lamtools", "laptop_recipe", "robots", "trained")
     for path in (ROOT / folder).rglob("*.py")
 }
 

@@ -9,13 +9,13 @@ import pytest
 from pose_code import pose_code_only
 from research import edit, python
 
-import label_actions
 from common import action_columns
 from common.cli import UserError
 from common.data import Dataset
 from common.masks import iou
 from lamtools.segmentation import weights
 from lamtools.segmentation.quality import stored_masks
+from robots import label_actions
 
 pytestmark = pytest.mark.slow
 

@@ -11,12 +11,11 @@ from checkout import SHARED, first_existing
 from pose_code import pose_code_only
 
 import import_data
-import keypoint_policy
-import label_actions
 from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json
 from common.data import Dataset
 from lamtools.recordings import aligned
+from robots import keypoint_policy, label_actions
 
 
 def episodes(seeds, length=20, **options):

@@ -7,8 +7,8 @@ import planted
 import pytest
 import torch
 
-import keypoint_policy
 from common.data import Dataset
+from robots import keypoint_policy
 from trained.control import Controller
 
 

@@ -18,16 +18,14 @@ from pose_code import pose_code_only
 from sklearn.linear_model import LinearRegression
 
 import evaluate
-import keypoint_policy
-import label_actions
 from benchmarks import demo
 from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json, write_arrays
 from common.data import Dataset, open_arrays
 from common.run import Run, read_checkpoint, read_metrics
 from lamtools.experiments.records import read_runs
-from lamtools.recordings import labels, pose
 from lamtools.recordings.scene import Scene, Tracker
+from robots import keypoint_policy, label_actions, labels, pose
 from trained.control import Controller, scene_of
 
 pytestmark = pytest.mark.slow
@@ -335,7 +333,7 @@ def test_controller_gives_the_evaluated_actions(first):
 
 
 def test_missing_actions_name_their_command(first):
-    with pytest.raises(UserError, match=r"label_actions.py .* --name missing"):
+    with pytest.raises(UserError, match=r"-m robots.label_actions .* --name missing"):
         keypoint_policy.main(replace(first, variant="mistake", actions="missing"))
 
 

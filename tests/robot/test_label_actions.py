@@ -11,16 +11,14 @@ import tiny_runs
 import torch
 from pose_code import pose_code_only
 
-import keypoint_policy
-import label_actions
 from baselines import masked_idm
 from benchmarks import laptop_idm
 from common import action_files
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
 from common.masks import dilate
-from label_actions import learned_coder
-from lamtools.recordings import pose
+from robots import keypoint_policy, label_actions, pose
+from robots.label_actions import learned_coder
 
 pytestmark = pytest.mark.slow
 

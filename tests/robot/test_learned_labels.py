@@ -12,14 +12,12 @@ import pytest
 from pose_code import pose_code_only
 
 import evaluate
-import keypoint_policy
-import label_actions
 from common import action_columns
 from common.action_columns import Column
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
-from label_actions import learned_coder
-from lamtools.recordings import borrowed, coverage, learned_code
+from robots import borrowed, coverage, keypoint_policy, label_actions, learned_code
+from robots.label_actions import learned_coder
 from trained.control import Controller
 
 ARGS = label_actions.Args("task", align=False)

@@ -10,8 +10,8 @@ import torch
 import torch.nn.functional as F
 from tiny_runs import run
 
-import linear_lam
 from common.cli import UserError, read_json
+from robots import linear_lam
 
 
 def test_two_dimensions_learn_the_displacement(tmp_path):

@@ -10,8 +10,7 @@ import tyro
 from pose_code import pose_code_only
 
 import import_data
-import keypoint_policy
-import label_actions
+from robots import keypoint_policy, label_actions
 from trained.control import Controller
 
 pytestmark = pytest.mark.slow

@@ -5,7 +5,7 @@ import numpy as np
 import pytest
 
 from common.data import Dataset
-from lamtools.recordings import action_offset, pauses
+from robots import action_offset, pauses
 
 
 def dataset_of(tmp_path, actions):

@@ -5,6 +5,7 @@ PYTHONPATH="$PWD:$PWD/tests/helpers" python tests/stored/make_fixture.py CHECKOU
 
 import contextlib
 import importlib
+import importlib.util
 import json
 import os
 import re
@@ -129,6 +130,8 @@ def pack(commit):
 
 def command(line):
     sys.argv = line.split()
+    if Path(importlib.util.find_spec("masklam").origin).with_name("robots").joinpath(f"{sys.argv[0]}.py").exists():
+        sys.argv[0] = f"robots.{sys.argv[0]}"  # before 0.45.0 these scripts were at the top
     sys.orig_argv = ["python", "-m", *sys.argv]
     print(f"$ {line}", flush=True)
     runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)

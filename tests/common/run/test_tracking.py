@@ -15,10 +15,10 @@ import pytest
 import wandb
 from tiny_runs import run
 
-import keypoint_policy
 from common.cli import UserError, read_json
 from common.run.tracking import Tracker
 from common.video import write_video
+from robots import keypoint_policy
 
 
 @pytest.fixture

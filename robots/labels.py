@@ -12,7 +12,6 @@ from common.cli import UserError, keep_settings, write_arrays
 from common.data import Dataset
 
 FOLDS = 5
-USELESS = 0.9  # an error of this share of the mean action's is no better than it
 
 
 def switches(dataset: Dataset, actions: np.ndarray) -> dict[int, np.ndarray]:

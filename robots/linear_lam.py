@@ -3,7 +3,7 @@
 z is a linear code of how the masked, blurred frame changes from t to t+10. It has few dimensions and is zero if the
 agent stands still, so a decoder that is fitted on two episodes also holds for poses that they do not show.
 
-    python linear_lam.py --env door-open --quick --mask-source sam --num-labels 160
+    python -m robots.linear_lam --env door-open --quick --mask-source sam --num-labels 160
 
 It assumes a fixed camera and actions that are velocities, as in Meta-World. Only the --quick defaults were tuned.
 """

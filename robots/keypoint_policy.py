@@ -1,7 +1,7 @@
 """A policy on keypoints that are learned without action labels. Not in the paper.
 
-    python label_actions.py --env push --mask-source sam --num-episodes 10 --name ten
-    python keypoint_policy.py --env push --mask-source sam --actions ten
+    python -m robots.label_actions --env push --mask-source sam --num-episodes 10 --name ten
+    python -m robots.keypoint_policy --env push --mask-source sam --actions ten
 
 Stage 1: keypoints of a single frame learn to predict where the agent is and will be, for which they must find the
 object and the goal. Runs with the same dataset, masks and seed share them. Stage 2: an MLP on the keypoints clones the
@@ -46,8 +46,9 @@ from common.run.code import code_of
 from common.run.flags import RunFlags
 from common.tasks import is_meta_world
 from common.training import Progress
-from lamtools.recordings import action_offset, aligned, labels, pauses, pose, scene
-from lamtools.recordings.pose import COLORS, LEVELS
+from lamtools.recordings import aligned, scene
+from robots import action_offset, labels, pauses, pose
+from robots.pose import COLORS, LEVELS
 
 
 @dataclass

@@ -10,7 +10,7 @@ from sklearn.metrics.pairwise import rbf_kernel
 from sklearn.model_selection import GroupKFold, cross_val_predict
 
 from common.data import Dataset
-from lamtools.recordings import labels
+from robots import labels
 
 OFFSETS = range(-6, 9)
 MAX_SAMPLES = 400

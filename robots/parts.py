@@ -12,7 +12,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from lamtools.recordings.pose import GRID
+from robots.pose import GRID
 
 PARTS = 4
 CHANNELS = 16

@@ -17,8 +17,8 @@ from torch import Tensor, nn
 from tqdm import trange
 
 from common.data import Dataset
-from lamtools.recordings import parts
-from lamtools.recordings.pose import GRID, PoseCode
+from robots import parts
+from robots.pose import GRID, PoseCode
 
 UPDATES = 2000
 MAX_SAMPLES = 30_000  # frames to train on

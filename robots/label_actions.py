@@ -1,9 +1,9 @@
 """Infer an action for every transition of a dataset from a few labelled ones, and store them under a name.
 
-    python label_actions.py --env push --mask-source sam --num-episodes 10 --name ten
-    python keypoint_policy.py --env push --mask-source sam --actions ten
-    python label_actions.py --env mine --mask-source sam --export inferred   # a CSV file for each recording
-    python label_actions.py --env mine --mask-source sam --labels-from data/play   # needs no labelled demonstration
+    python -m robots.label_actions --env push --mask-source sam --num-episodes 10 --name ten
+    python -m robots.keypoint_policy --env push --mask-source sam --actions ten
+    python -m robots.label_actions --env mine --mask-source sam --export inferred   # a CSV file per recording
+    python -m robots.label_actions --env mine --mask-source sam --labels-from data/play   # needs no labelled episode
 
 Kernel ridge regression maps the agent's motion around a frame to its action. The motion is read from a code of the
 masked agent, which assumes a fixed camera: rigid parts that learn from all videos to redraw it, and principal
@@ -41,10 +41,12 @@ from common.device import get_device
 from common.evaluation import outputs
 from common.intervals import mean_interval
 from lamtools.importers.sources import export
-from lamtools.recordings import action_offset, aligned, borrowed, coverage, labels, learned_code, pose
+from lamtools.recordings import aligned
 from lamtools.recordings.action_figure import draw_actions
-from lamtools.recordings.labels import FOLDS, USELESS, choose_labelled, nmse, snap
+from lamtools.recordings.column_probe import USELESS
 from lamtools.recordings.sources import escaped
+from robots import action_offset, borrowed, coverage, labels, learned_code, pose
+from robots.labels import FOLDS, choose_labelled, nmse, snap
 from trained.control import dataset_meta
 from trained.loading import load_run
 
