@@ -46,7 +46,7 @@ MASKLAM = (
     "masklam.py --laptop --stages lam --mask-source sam --idm-mask --latent-dim 512 --probe-size 1000 "
     "--lam-updates 2000 --lam-lr 0.003 --lam-weight-decay None"
 )
-LABELS = ["MaskLAM-laptop", "learned", "play", "IDM-laptop", "alone", "true"]
+LABELS = ["MaskLAM-laptop", "learned", "play", "alone", "true"]
 
 
 @dataclass
@@ -55,8 +55,8 @@ class Args:
     """Meta-World tasks"""
     labels: tuple[str, ...] = ("learned",)
     """what the policies clone. learned: the actions of label_actions.py; MaskLAM-laptop: those that it decodes from
-    MaskLAM's z; IDM-laptop: those of a supervised IDM with that encoder and masks; play: label_actions.py with the
-    labels of random play, and none of the task's; alone: only the labelled episodes; true: all true actions"""
+    MaskLAM's z; play: label_actions.py with the labels of random play, and none of the task's; alone: only the labelled
+    episodes; true: all true actions"""
     episodes: tuple[int, ...] = (10,)
     """numbers of labelled episodes"""
     seeds: tuple[int, ...] = (1, 2, 3)
@@ -121,8 +121,7 @@ def infer_actions(args: Args, task: str, source: str, episodes: int, seed: int, 
     flags = ["--num-episodes", episodes, "--seed", seed, "--name", name]
     flags += ["--latents", latents] if source == "MaskLAM-laptop" else []
     flags += ["--labels-from", args.data_dir / "play" / PLAY_TASK] if source == "play" else []
-    script = "-m benchmarks.laptop_idm" if source == "IDM-laptop" else LABEL
-    execute(args, task, f"labels-{name}", f"{script} --mask-source sam", *flags)
+    execute(args, task, f"labels-{name}", f"{LABEL} --mask-source sam", *flags)
     return name
 
 
@@ -176,7 +175,8 @@ def table(runs: pd.DataFrame) -> str:
                 row["paper"] = f"{100 * sum(paper[task][0] for task in tasks) / len(tasks):.0f}"
             rows.append(row)
     cells = pd.DataFrame(rows)
-    return cells[[name for name in ("task", *LABELS, "paper") if name in cells]].fillna("").to_markdown(index=False)
+    columns = dict.fromkeys(("task", *LABELS, *runs["labels"], "paper"))  # a record may hold further sources
+    return cells[[name for name in columns if name in cells]].fillna("").to_markdown(index=False)
 
 
 def key(row: dict[str, Any]) -> tuple[Any, ...]:

@@ -11,8 +11,6 @@ import tiny_runs
 import torch
 from pose_code import pose_code_only
 
-from baselines import masked_idm
-from benchmarks import laptop_idm
 from common import action_files
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
@@ -218,33 +216,6 @@ def test_latent_actions_are_read_from_the_runs_render_and_its_labels_are_named(a
     label_actions.main(replace(args, name="clean", latents=folder, distractors=False))
     label_actions.main(replace(args, latents=folder))
     np.testing.assert_array_equal(stored(args)[1], stored(replace(args, name="clean"))[1])
-
-
-def test_the_masked_idm_learns_from_the_same_labels_and_is_not_trained_twice(args, monkeypatch):
-    monkeypatch.setattr(masked_idm, "OFFSETS", (0, 1))
-    idm_args = masked_idm.Args("planted", args.name, args.num_episodes, updates=100, data_dir=args.data_dir)
-    masked_idm.main(idm_args)
-    train_set, _, labelled = stored(args)
-    assert np.array_equal(labelled, label_actions.choose_labelled(args, train_set))
-    test_set, actions, _ = stored(args, "test")
-    error = np.nanmean(np.square(actions - test_set.rows["action"])) / train_set.rows["action"][labelled].var(0).mean()
-    assert error == pytest.approx(quality(args)["test_nmse"], rel=1e-3) and error < 0.3
-
-    monkeypatch.delattr(masked_idm, "fit")
-    masked_idm.main(idm_args)
-    with pytest.raises(UserError, match="updates"):
-        masked_idm.main(replace(idm_args, updates=5))
-
-
-def test_the_idm_with_masklams_encoder_learns_from_the_same_labels_and_keeps_its_name(args, monkeypatch):
-    monkeypatch.setattr(laptop_idm, "OFFSETS", (0, 0, 0, 1, 1, 1))
-    flags = f"--env planted --name {args.name} --num-episodes {args.num_episodes} --updates 100".split()
-    laptop_idm.main([*flags, "--data-dir", str(args.data_dir)])
-    train_set, _, labelled = stored(args)
-    assert np.array_equal(labelled, label_actions.choose_labelled(args, train_set))
-    assert quality(args)["test_nmse"] < 0.3
-    with pytest.raises(UserError, match="network was LaptopIDM"):
-        masked_idm.main(masked_idm.Args("planted", args.name, args.num_episodes, updates=100, data_dir=args.data_dir))
 
 
 def test_export_overwrites_nothing(args, tmp_path):

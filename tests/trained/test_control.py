@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import warnings
+from dataclasses import asdict
 
 import cv2
 import numpy as np
@@ -19,12 +20,13 @@ from checkout import ROOT
 
 import make_dataset
 from baselines.supervised import Policy
-from benchmarks import demo, robustness
+from benchmarks import demo
 from benchmarks.changes import Change
 from common.cli import UserError, read_json, write_json
 from common.data import Dataset
 from common.sim.distractors import DistractorConfig
 from common.sim.envs import make_env
+from robots import keypoint_policy
 from trained.control import Controller
 from trained.inference import TrainedRun
 from trained.loading import load_weights
@@ -168,7 +170,12 @@ for precision in ("none", "tf32"):
 @pytest.fixture(scope="module")
 def shipped(tmp_path_factory):
     """The folder of the shipped push policy, and frames of an episode that it played."""
-    folder = robustness.shipped_run(tmp_path_factory.mktemp("shipped"))
+    folder = tmp_path_factory.mktemp("shipped")
+    write_json(folder / "args.json", {"data.image_size": demo.IMAGE_SIZE, "data.action_dim": 4})
+    args = asdict(keypoint_policy.Args())
+    write_json(folder / "result.json", {"script": "keypoint_policy", "args": args, "stages": {}, "policy-0": {}})
+    shutil.copy(keypoint_policy.__file__, folder)
+    shutil.copy(demo.Args.weights, folder / "policy.pt")
     controller, steps = Controller(folder, align=False), 60
     options = {"masks": False, "quality": "draft", "image_size": demo.IMAGE_SIZE, "max_steps": steps}
     env = make_env(demo.TASK, renders=("distractor",), distractors=DistractorConfig(backgrounds="synthetic"), **options)
