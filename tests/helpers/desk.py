@@ -37,7 +37,7 @@ def film(positions, rng, desk=0):
 
 
 def episode(positions, rng, change=None, desk=0):
-    """An episode's arrays. Its action is the next position. change: of benchmarks.changes."""
+    """An episode's arrays. Its action is the next position. change: of changes.py."""
     frames, masks = film(positions, rng, desk)
     if change:
         frames = np.stack([change(frame, step) for step, frame in enumerate(frames)])

@@ -7,11 +7,11 @@ import desk
 import numpy as np
 import pytest
 import tyro
+from changes import KINDS, Change
 from checkout import SHARED, first_existing
 from pose_code import pose_code_only
 
 import import_data
-from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json
 from common.data import Dataset
 from lamtools.recordings import aligned

@@ -14,12 +14,12 @@ import planted
 import pytest
 import shortcuts
 import torch
+from changes import KINDS, Change
 from pose_code import pose_code_only
 from sklearn.linear_model import LinearRegression
 
 import evaluate
 from benchmarks import demo
-from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json, write_arrays
 from common.data import Dataset, open_arrays
 from common.run import Run, read_checkpoint, read_metrics

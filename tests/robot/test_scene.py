@@ -4,9 +4,9 @@ import cv2
 import desk
 import numpy as np
 import pytest
+from changes import KINDS, Change
 from PIL import Image, ImageOps
 
-from benchmarks.changes import KINDS, Change
 from common.media import as_square
 from lamtools.recordings.scene import MIN_MATCH, Scene, Tracker, camera_move, distance, is_near, reduced, warped
 

@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 import tiny_runs
 import torch
+from changes import KINDS, Change
 
 import make_masks
-from benchmarks.changes import KINDS, Change
 from common.cli import UserError, read_json
 from common.data import Dataset
 from common.masks import iou

@@ -16,12 +16,12 @@ import recordings
 import tiny_runs
 import torch
 import tyro
+from changes import Change
 from checkout import ROOT
 
 import make_dataset
 from baselines.supervised import Policy
 from benchmarks import demo
-from benchmarks.changes import Change
 from common.cli import UserError, read_json, write_json
 from common.data import Dataset
 from common.sim.distractors import DistractorConfig

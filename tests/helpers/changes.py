@@ -10,13 +10,7 @@ import numpy as np
 from lamtools.recordings.scene import DEGREES, DRIFT, GAIN, SHIFT, ZOOM, camera_move, warped
 
 KINDS = ("shift", "turn", "zoom", "gain", "drift")
-CAMERAS = {"none": (), **{kind: (kind,) for kind in KINDS}, "all": KINDS}
-ENLARGED = 2  # the camera has more pixels than the dataset
 DRIFT_PERIOD = 60  # frames
-
-
-def enlarged(frame: np.ndarray) -> np.ndarray:
-    return cv2.resize(frame, None, fx=ENLARGED, fy=ENLARGED, interpolation=cv2.INTER_NEAREST)
 
 
 class Change:
