@@ -23,7 +23,7 @@ import numpy as np
 from PIL import Image
 
 LEGACY = ("89433e0", "9e298c7")
-ORDER = (*LEGACY, "b38537d", "a532457", "6f4c371", "83420d9", "a304826", "49c9b9c", "09d9169")
+ORDER = (*LEGACY, "b38537d", "a532457", "6f4c371", "83420d9", "a304826", "49c9b9c", "09d9169", "1b134ac")
 SIZE = 16
 DATASET = f"make_dataset --quick --image-size {SIZE} --episode-length 6 --train-transitions 18 --test-transitions 12"
 SHORT = "--data-dir data --device cpu --no-compile --eval-episodes 1 --eval-steps 6 --log-every 1 --policy-updates 2"
@@ -202,7 +202,11 @@ def write_runs(since):
             name = flags.partition(" ")[0].strip("-") or "laptop"
             command(f"masklam --env robot {laptop} {flags} --variant {name}")
         command(f"masklam --env robot --quick {METHOD} --probe-size 4 --fdm-reduction 2 --variant fdm-reduction")
+    if since("09d9169") and not since("1b134ac"):
         command("label_actions --env robot --num-episodes 4 --code pose --name pose")
+    if since("1b134ac"):
+        command("export_latents runs/masklam/robot/paper/seed1 --device cpu")
+        command("evaluate runs/masklam/robot/paper/seed1/latents/robot --name outside --runs-dir scores")
 
 
 def dataset_arrays():

@@ -2,6 +2,7 @@
 
 import functools
 import json
+import re
 import shutil
 import tarfile
 from pathlib import Path
@@ -25,7 +26,7 @@ UNFINISHED = Path("runs/masklam/cheetah-run/unfinished/seed1")
 @functools.cache
 def finished_runs(commit: str) -> list[Path]:
     with tarfile.open(ROOT / f"tests/stored/{commit}.tar.xz") as archive:
-        results = [Path(name) for name in archive.getnames() if name.endswith("/result.json")]
+        results = [Path(name) for name in archive.getnames() if re.fullmatch("runs/.*/result.json", name)]
     runs = [path.parent for path in results if path.parent != UNFINISHED]
     return [run for run in runs if commit != "a532457" or run.parts[1] not in ("bc", "idm")]  # it could load neither
 
@@ -165,7 +166,7 @@ def test_the_tools_read_a_run(stored, tmp_path, capsys):
 def test_the_command_of_a_finished_run_leaves_it_alone(stored, run, tmp_path, capsys):
     run = copy_of(run, tmp_path)
     before = {path: path.read_bytes() for path in [run / "result.json", *run.glob("*.pt")]}
-    command(f"{command_of(run)} --runs-dir {tmp_path}")
+    command(f"{command_of(run)} --runs-dir {tmp_path} --accept-new-code")
     assert "is finished" in capsys.readouterr().out
     assert {path: path.read_bytes() for path in before} == before
 
@@ -183,7 +184,17 @@ def test_an_unfinished_run_resumes_with_the_flag_that_its_refusal_names(stored, 
     assert not np.allclose(z, inputs["z"], atol=1e-2)  # which the weights at the checkpoint give
 
 
-@pytest.mark.parametrize("stored", FORMATS[-1:], indirect=True)
+@pytest.mark.parametrize("stored", ["1b134ac"], indirect=True)
+def test_the_score_of_an_outside_model_is_read_and_reproduced(stored, tmp_path, capsys):
+    (folder,) = shutil.copytree("scores", tmp_path / "scores").glob("outside/robot/*/seed1")
+    nmse = read_json(folder / "result.json")["trained"]["nmse"]
+    command(f"make_figures --compare {folder}")
+    assert f"{nmse:.3f}" in capsys.readouterr().out
+    command(f"evaluate runs/masklam/robot/paper/seed1/latents/robot --name outside --runs-dir {tmp_path / 'scores'}")
+    assert read_json(folder / "result.json")["trained"]["nmse"] == pytest.approx(nmse, rel=1e-3)
+
+
+@pytest.mark.parametrize("stored", ["09d9169"], indirect=True)
 def test_a_run_of_a_dirty_commit_needs_its_script_named(stored, tmp_path):
     run = copy_of(MASKLAM, tmp_path)
     result = read_json(run / "result.json")
@@ -196,7 +207,7 @@ def test_a_run_of_a_dirty_commit_needs_its_script_named(stored, tmp_path):
     np.testing.assert_allclose(z, outputs["z"], **TOLERANCE)
 
 
-@pytest.mark.parametrize("stored", FORMATS[-1:], indirect=True)
+@pytest.mark.parametrize("stored", ["09d9169"], indirect=True)
 def test_the_marker_fires_if_a_saved_script_is_named(stored):
     with pytest.raises(UserError):  # the script is that of an earlier release
         TrainedRun(MASKLAM, "cpu", script=MASKLAM / "masklam.py")
