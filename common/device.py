@@ -5,17 +5,18 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextvars import ContextVar
 
 import torch
 
 from common.cli import UserError
-from common.preflight import suitable_cuda, torch_index
-from common.system import cpu_count, cpu_name, keep_freed_memory
+from common.preflight import gpus_are_hidden, suitable_cuda, torch_index
+from common.system import TRAINING_GPU, cpu_count, cpu_name, keep_freed_memory
 
 # False while a run is loaded into another program: the networks of its script may call `get_device`.
 OWNS_PROCESS = ContextVar("owns_process", default=True)
+COPY_BYTES = 2**25  # of results that stay on a GPU until they are copied together
 
 
 def get_device(name: str) -> torch.device:
@@ -30,6 +31,7 @@ def get_device(name: str) -> torch.device:
         torch.backends.cudnn.benchmark_limit = 0  # try all algorithms; the default stops after ten
         if device.type == "cuda" and device.index is not None:
             torch.cuda.set_device(device)  # memory statistics and pinned memory use the current device
+            os.environ[TRAINING_GPU] = str(device.index)
     return device
 
 
@@ -42,6 +44,28 @@ def at_most_threads(count: int) -> Iterator[None]:
         yield
     finally:
         torch.set_num_threads(before)
+
+
+@contextlib.contextmanager
+def without_cudnn_search() -> Iterator[None]:
+    """Within it, cuDNN takes its best guess of an algorithm. Its search is repeated for each new batch size."""
+    before, torch.backends.cudnn.benchmark = torch.backends.cudnn.benchmark, False
+    try:
+        yield
+    finally:
+        torch.backends.cudnn.benchmark = before
+
+
+def on_cpu(batches: Iterable[torch.Tensor]) -> Iterator[torch.Tensor]:
+    """The rows of these batches on the CPU. A copy waits for the GPU, so many batches are joined for one."""
+    waiting: list[torch.Tensor] = []
+    for rows in batches:
+        waiting.append(rows)
+        if rows.is_cpu or len(waiting) * rows.nbytes >= COPY_BYTES:
+            yield torch.cat(waiting).cpu()
+            waiting = []
+    if waiting:
+        yield torch.cat(waiting).cpu()
 
 
 def choose_device(name: str) -> torch.device:
@@ -87,7 +111,7 @@ def unusable_gpu(cause: str, cuda: str) -> UserError:
 
 def expects_gpu() -> bool:
     """Whether Slurm granted a GPU or the driver lists one, which it does even if it is too old for torch."""
-    if os.environ.get("CUDA_VISIBLE_DEVICES") == "":
+    if gpus_are_hidden():
         return False
     return os.environ.get("SLURM_GPUS_ON_NODE", "0") != "0" or torch.cuda.device_count() > 0
 

@@ -17,7 +17,7 @@ from tqdm import tqdm
 
 from common.cli import UserError, in_worker, watching_workers, without_main
 from common.data import NO_LABELS, Batch, Dataset, ordered
-from common.device import at_most_threads, autocast
+from common.device import at_most_threads, autocast, on_cpu, without_cudnn_search
 from common.masks import unpack_masks
 from common.system import call_in_worker, cpu_count
 from common.tasks import TASKS
@@ -36,6 +36,7 @@ MIN_VARIANCE = 1e-10  # of actions in [-1, 1]; less is rounding
 
 
 @torch.inference_mode()
+@without_cudnn_search()
 def outputs(
     function: Callable[[Batch], Tensor],
     dataset: Dataset,
@@ -48,8 +49,7 @@ def outputs(
     torch.manual_seed(SEED)  # for a method that draws random numbers; training sets its own seed in every update
     results, done = torch.empty(0), 0
     with autocast(device), tqdm(None, progress, len(t), unit="frame", disable=None if progress else True) as bar:
-        for batch in ordered(dataset, fields, t, device):
-            rows = function(batch).float().cpu()
+        for rows in on_cpu(function(batch).float() for batch in ordered(dataset, fields, t, device)):
             if not done:
                 results = rows.new_empty(len(t), *rows.shape[1:])
             results[done : done + len(rows)] = rows
@@ -164,7 +164,7 @@ def shares(
 
     moves = []
     batches = (ordered(test_set, {*fields, "frames", "agent"}, t, device) for t in some)
-    with torch.inference_mode():
+    with torch.inference_mode(), without_cudnn_search():
         for a, b in zip(*batches):
             # Both agents' places are kept from one of them: the other would leave its own in the picture.
             agents = unpack_masks(a["agent"] | b["agent"], test_set.image_size).movedim(2, -1) > 0  # (B, F, H, W, 1)
@@ -173,8 +173,8 @@ def shares(
             for composite in (new_background, new_agent):
                 composite.pop("cached", None)
             z = infer(a)
-            moves.append(torch.stack([(infer(c) - z).square().sum(1) for c in (new_background, new_agent, b)]).cpu())
-    background, agent, total = torch.cat(moves, dim=1).double().clamp(min=1e-12).numpy()
+            moves.append(torch.stack([(infer(c) - z).square().sum(1) for c in (new_background, new_agent, b)]))
+    background, agent, total = torch.cat(moves, dim=1).cpu().double().clamp(min=1e-12).numpy()
     return {
         "background_share": background.sum() / total.sum(),
         "agent_share": agent.sum() / total.sum(),

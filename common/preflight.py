@@ -17,6 +17,12 @@ def opengl_backend() -> str:
     return os.environ.get("MUJOCO_GL", "").lower().strip() or ("cgl" if sys.platform == "darwin" else "egl")
 
 
+def gpus_are_hidden() -> bool:
+    """CUDA reads its list of visible devices up to the first invalid entry, such as -1."""
+    first = os.environ.get("CUDA_VISIBLE_DEVICES", "0").split(",")[0].strip()
+    return not (first.isdigit() or first.startswith(("GPU-", "MIG-")))
+
+
 def loads(library: str) -> bool:
     try:
         ctypes.CDLL(library)
@@ -80,7 +86,7 @@ def main() -> None:
             f"{sys.executable} is Python {platform.python_version()}, but 3.11 to 3.13 is needed; "
             "choose one as in: make quickstart PYTHON=python3.12"
         )
-    cuda = suitable_cuda() if "--driver" in sys.argv and os.environ.get("CUDA_VISIBLE_DEVICES") != "" else DEFAULT_CUDA
+    cuda = suitable_cuda() if "--driver" in sys.argv and not gpus_are_hidden() else DEFAULT_CUDA
     if cuda != DEFAULT_CUDA:
         sys.exit(
             f"The default torch needs NVIDIA's driver 580 and compute capability 7.5, and this machine has less. For "

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import math
 import multiprocessing
 import os
 import platform
@@ -14,6 +15,8 @@ from pathlib import Path
 from typing import Any
 
 CPU_INFO = Path("/proc/cpuinfo")
+OWN_CGROUPS, CGROUPS = Path("/proc/self/cgroup"), Path("/sys/fs/cgroup")
+TRAINING_GPU = "MASKLAM_TRAINING_GPU"  # the variable that tells the processes which render the N of --device cuda:N
 M_TRIM_THRESHOLD, M_MMAP_MAX, M_ARENA_MAX = -1, -4, -8
 
 
@@ -22,6 +25,18 @@ def cpu_count() -> int:
     import joblib  # only here: no worker needs it
 
     return joblib.cpu_count()
+
+
+def memory_limit() -> float:
+    """The bytes that this process's cgroup and those above it allow, as a container or a Slurm job sets them."""
+    limits = [math.inf]
+    for line in OWN_CGROUPS.read_text().splitlines() if OWN_CGROUPS.exists() else []:
+        _, controllers, group = line.split(":", 2)
+        if controllers in ("", "memory"):  # cgroups of version 2 and of version 1
+            name, own = "memory.limit_in_bytes" if controllers else "memory.max", Path(group.lstrip("/"))
+            files = (CGROUPS / controllers / folder / name for folder in (own, *own.parents))
+            limits += [float(file.read_text().replace("max", "inf")) for file in files if file.exists()]
+    return min(limits)
 
 
 def core_minutes() -> float:

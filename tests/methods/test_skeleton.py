@@ -40,7 +40,8 @@ def test_common_part_of_method_scripts(script):
     for name in reference.keys() - OWN - {"main"}:
         assert own[name] == reference[name]
     lines = iter(own["main"].splitlines())  # a method inserts lines of its own, and has its own batches
-    assert [line for line in reference["main"].splitlines() if "lam_batches =" not in line and line not in lines] == []
+    common = [line for line in reference["main"].splitlines() if not re.match(r" +(lam_)?batches =", line)]
+    assert [line for line in common if line not in lines] == []
 
 
 @pytest.mark.parametrize("script", METHODS)

@@ -143,7 +143,7 @@ def test_a_loss_may_log_python_numbers(train):
         ("ForwardModel", "torch.tanh(self.decoder", "torch.sin(self.decoder"),
         ("ResidualBlock", "F.relu", "F.gelu"),
         ("Encoder", "nn.Flatten(), nn.ReLU()", "nn.Flatten()"),
-        ("policy_loss", "z.float(), args).mean()", "z.float(), args).sum()"),
+        ("policy_loss", "args).mean()}", "args).sum()}"),
     ],
 )
 def test_an_edit_that_the_preset_does_not_use_is_named(name, old, new, train):
