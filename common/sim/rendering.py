@@ -21,6 +21,7 @@ import numpy as np
 from common.cli import UserError
 from common.installation import require_extra
 from common.preflight import opengl_backend
+from common.sim.egl_device import training_device
 from common.sim.meshes import simplify_meshes
 
 # fast: no shadows, reflections and multisampling, and coarser capsules and floors. smooth: fast, but colors are drawn
@@ -52,20 +53,18 @@ HIDDEN = mujoco.mjtGeom.mjGEOM_NONE.value
 
 
 def start_opengl(backend: str, size: int) -> Any:
-    """MuJoCo's OpenGL context; with EGL on the GPU that trains, if EGL knows one of that number.
-
-    MuJoCo itself would take the first one for every process.
-    """
+    """MuJoCo's OpenGL context; with EGL on the GPU that trains. MuJoCo itself would always take the first one."""
     if "torch" in sys.modules:  # a program that may train later, unlike the workers that render for our scripts
         with contextlib.suppress(ImportError):
             importlib.import_module("triton")  # its LLVM crashes if Mesa's was loaded first
     # Mesa's software renderer would start a thread per core for every environment. There are about as many environments
     # as cores, so rendering in the calling thread is faster.
     os.environ.setdefault("LP_NUM_THREADS", "0")
-    opengl, gpu = importlib.import_module(f"mujoco.{backend}"), os.environ.get("CUDA_VISIBLE_DEVICES", "")
+    opengl = importlib.import_module(f"mujoco.{backend}")
     # `Offscreen.close` frees it. MuJoCo's finalizer fails on one that did not start, and with OSMesa at Python's exit.
     opengl.GLContext.__del__ = lambda context: None
-    if backend == "egl" and gpu.isdigit() and "MUJOCO_EGL_DEVICE_ID" not in os.environ:
+    is_first = backend == "egl" and opengl.EGL_DISPLAY is None  # a process keeps its first display
+    if is_first and "MUJOCO_EGL_DEVICE_ID" not in os.environ and (gpu := training_device()):
         with contextlib.suppress(Exception), mock.patch.dict(os.environ, MUJOCO_EGL_DEVICE_ID=gpu):
             return opengl.GLContext(size, size)
         opengl.EGL_DISPLAY = None  # which did not start
