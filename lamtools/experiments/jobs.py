@@ -15,9 +15,8 @@ import torch
 
 from common.cli import UserError
 from common.device import choose_device, expects_gpu, memory_gib
-from common.system import cpu_count
+from common.system import cpu_count, memory_limit
 
-CONTAINER_MEMORY = Path("/sys/fs/cgroup/memory.max")
 RUN_GIGABYTES = 2.5  # of memory; a short masklam.py --laptop peaks at 2.3
 FEATURE_GIGABYTES = 5  # that LAPO-Slots holds beside them
 RUN_GPU_GIB = 1.25  # an estimate: CUDA's and OpenGL's contexts take more than a --laptop run's tensors
@@ -39,8 +38,7 @@ def visible_gpus() -> list[str]:
 
 
 def free_gigabytes() -> float:
-    limit = CONTAINER_MEMORY.read_text().strip() if CONTAINER_MEMORY.exists() else "max"
-    return min(psutil.virtual_memory().available, float(limit.replace("max", "inf"))) / 1e9
+    return min(psutil.virtual_memory().available, memory_limit()) / 1e9
 
 
 def jobs_on_gpus(device: str) -> int:

@@ -21,11 +21,14 @@ commands=(
 {commands}
 )
 echo "${{commands[SLURM_ARRAY_TASK_ID]}}"
+{gpus}
 # Before its time limit a task is queued again, to go on from its checkpoint. (SLURM_JOB_ID may be the whole array's.)
 trap 'scontrol requeue "${{SLURM_ARRAY_JOB_ID}}_$SLURM_ARRAY_TASK_ID"' USR1
 bash -c "${{commands[SLURM_ARRAY_TASK_ID]}}" &
 wait $!
 """
+# Unless a cluster confines devices, a job that asks for no GPU sees those of other jobs.
+HIDE_GPUS = '[ "${SLURM_GPUS_ON_NODE:-0}" != 0 ] || export CUDA_VISIBLE_DEVICES='
 
 
 def submit(commands: list[str], args: Any, logs: Path, after: str = "", needs: str = "") -> str:
@@ -42,7 +45,8 @@ def submit(commands: list[str], args: Any, logs: Path, after: str = "", needs: s
     options += ["requeue", "signal=B:USR1@60", f"output={logs}/slurm-%A_%a.log", "open-mode=append"]
     if conditions := [f"{kind}:{array}" for kind, array in (("afterany", after), ("afterok", needs)) if array]:
         options += [f"dependency={','.join(conditions)}", "kill-on-invalid-dep=yes"]
-    script = JOB.format(commands="\n".join(map(shlex.quote, commands)))
+    gpus = HIDE_GPUS if args.laptop and RESOURCES[0] not in replaced else ""
+    script = JOB.format(commands="\n".join(map(shlex.quote, commands)), gpus=gpus)
     sbatch = ["sbatch", "--parsable", *(f"--{option}" for option in options)]
     if not shutil.which("sbatch"):
         raise UserError("--slurm: sbatch is not on the PATH; use --jobs alone to run on this machine")
