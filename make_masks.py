@@ -38,7 +38,7 @@ import tyro
 
 from common import pictures
 from common.advice import mask_kind
-from common.arguments import has_switch, parse_flags, validate_args
+from common.arguments import given_fields, has_switch, parse_flags, validate_args
 from common.cli import UserError, keep_settings, read_json, write_json
 from common.data import Dataset
 from common.device import get_device
@@ -72,6 +72,7 @@ from lamtools.segmentation.weights import MODEL, checkpoint_digest
 
 SPLITS = ("train", "test")
 DISTILL_SETTINGS = ("label_episodes", "label_frames", "student_updates", "seed")
+LONG_TRACKING = 50_000  # frames from which compiling SAM saves more minutes than it takes
 Render = Literal["both", "clean", "distractor"]
 
 
@@ -124,13 +125,15 @@ class Args:
     further_frames: tyro.conf.Suppress[tuple[PromptArgs, ...]] = ()
     """the second and later --frame, each with its boxes and clicks"""
     compile: bool = False
-    """torch.compile SAM for tracking every frame; it takes minutes, and masks may differ in single pixels"""
+    """torch.compile SAM for tracking every frame, which may change single pixels; long jobs on a GPU do so unasked"""
     align: bool = True
     """recordings: undo changes of the light before SAM and the student see a frame"""
     empty: bool = False
     """recordings: the --frame before it does not show the agent, so all in it is scenery"""
     drop_scenery: bool = True
     """recordings: drop the parts of SAM's masks that look like the prompted frames' scenery, and not like the agent"""
+    compile_long_jobs: tyro.conf.Suppress[bool] = True
+    """--no-compile switches it off"""
 
     @property
     def prompt_flags(self) -> list[PromptArgs]:
@@ -148,7 +151,8 @@ def parse_args(argv: list[str]) -> Args:
     (first, *further), rest = split_flags(argv)
     default = Args(resolution=512) if has_switch(rest, "distill") or has_switch(rest, "show_boxes") else Args()
     args = parse_flags(default, rest, __doc__)
-    return replace(args, **vars(first), further_frames=tuple(further))
+    may_compile = "compile" not in given_fields(rest)
+    return replace(args, **vars(first), further_frames=tuple(further), compile_long_jobs=may_compile)
 
 
 def check_args(args: Args) -> None:
@@ -299,7 +303,8 @@ def track(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> None:
         keep_added_boxes(args.folder / f"{args.name}.added.json", strategy, files)
     if frames := missing_frames(files):  # else the weights are not needed
         predictor = get_teacher(args).predictor
-        if args.compile:
+        is_long = predictor.device.type == "cuda" and frames * len(renders) >= LONG_TRACKING
+        if args.compile or (is_long and args.compile_long_jobs):
             sam.compile_predictor(predictor)
         carriers = get_carriers(args, strategy, renders)
         progress = TrackingProgress(frames * len(renders))

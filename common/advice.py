@@ -87,7 +87,7 @@ def make_masks(folder: Path, name: str, render: str, frames: int, image_size: in
     work = frames * (1 + 2 * boxes) / 3  # four boxes take three times as long as one
     has_gpu = torch.cuda.is_available()
     if has_gpu:
-        tracking = f"{duration(work / TRACKING_A100)} on an A100 at a compiled model's speed, see --compile"
+        tracking = f"{duration(work / TRACKING_A100)} on an A100"
     else:
         tracking = f"{duration(work / TRACKING_CPU)} on one core"
     track = f"`{command('make_masks.py', folder, *flags)}` (SAM on every frame, as in the paper: about {tracking})"

@@ -25,6 +25,7 @@ Features = tuple[list[Tensor], list[Tensor], list[tuple[int, int]]]  # by level:
 
 def compile_predictor(predictor: nn.Module) -> None:
     """Compiles the two networks that take most of the time. Without CUDA graphs, which reuse their outputs' memory."""
+    torch._dynamo.config.suppress_errors = True  # without a C compiler it warns, and tracks uncompiled
     predictor.get_submodule("image_encoder").compile(dynamic=False)
     predictor.get_submodule("memory_attention").compile(dynamic=True)  # the memory grows for 16 frames
 
