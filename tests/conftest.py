@@ -7,6 +7,8 @@ import sys
 from pathlib import Path
 from unittest import mock
 
+import real_gpu  # isort: skip (it hides the GPU, before an import can start CUDA)
+
 import planted
 import pytest
 import research
@@ -29,6 +31,11 @@ LONGEST = ("test_compile.py", "test_whole_plan.py", *LONGEST)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """The files that take longest go first, so that no process waits for one in the end."""
     items.sort(key=lambda item: (*LONGEST, item.path.name).index(item.path.name))
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if item.get_closest_marker("gpu") and not real_gpu.exists():
+        pytest.skip("this machine has no GPU")
 
 
 def pytest_collection_finish() -> None:
