@@ -294,6 +294,10 @@ def preview(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> Non
     print(f"{path} shows SAM's masks at --resolution {args.resolution} for {args.boxes or flags}")
 
 
+def should_compile(args: Args, frames: int, device_type: str) -> bool:
+    return args.compile or (args.compile_long_jobs and device_type == "cuda" and frames >= LONG_TRACKING)
+
+
 def track(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> None:
     """SAM follows the agent through every frame."""
     strategy = choose_strategy(args, datasets, renders)
@@ -303,8 +307,7 @@ def track(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> None:
         keep_added_boxes(args.folder / f"{args.name}.added.json", strategy, files)
     if frames := missing_frames(files):  # else the weights are not needed
         predictor = get_teacher(args).predictor
-        is_long = predictor.device.type == "cuda" and frames * len(renders) >= LONG_TRACKING
-        if args.compile or (is_long and args.compile_long_jobs):
+        if should_compile(args, frames * len(renders), predictor.device.type):
             sam.compile_predictor(predictor)
         carriers = get_carriers(args, strategy, renders)
         progress = TrackingProgress(frames * len(renders))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import ctypes
 import os
+from collections.abc import Callable
+from typing import Any
 
 from common.system import TRAINING_GPU
 
@@ -14,7 +16,7 @@ def cuda_numbers() -> list[int | None]:
     """CUDA's number for each of EGL's devices. None if CUDA_VISIBLE_DEVICES hides it, or if it is not NVIDIA's."""
     from mujoco.egl import egl_ext  # only here: importing it chooses the backend
 
-    def function(name: str, result: type, *arguments: type) -> ctypes._CFuncPtr:
+    def function(name: str, result: type, *arguments: type) -> Callable[..., Any]:
         return ctypes.CFUNCTYPE(result, ctypes.c_void_p, ctypes.c_int, *arguments)(egl_ext.eglGetProcAddress(name))
 
     query_string = function("eglQueryDeviceStringEXT", ctypes.c_char_p)

@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from common.cli import UserError
-from common.device import choose_device
+from common.device import choose_device, on_cpu
 
 PINNED = "sm_75 sm_80 sm_86 sm_90 sm_100 sm_120"
 
@@ -49,3 +49,17 @@ def test_an_old_driver_is_named(monkeypatch):
     monkeypatch.setenv("PATH", "")  # without this machine's nvidia-smi
     with pytest.raises(UserError, match=r"version 12020\)\. Install.*TORCH_INDEX=\S+/cu126`.*pip install .*/cu126`"):
         choose_device("cuda")
+
+
+@pytest.mark.parametrize("visible", ["", "-1", "-1,0", "none"])
+def test_hidden_gpus_choose_the_cpu_even_if_slurm_granted_one(visible, monkeypatch):
+    monkeypatch.setenv("SLURM_GPUS_ON_NODE", "1")
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", visible)
+    assert choose_device("auto").type == "cpu"
+
+
+def test_results_leave_a_gpu_in_few_copies(monkeypatch):
+    monkeypatch.setattr("common.device.COPY_BYTES", 100)
+    monkeypatch.setattr(torch.Tensor, "is_cpu", False)
+    parts = list(on_cpu(torch.arange(60.0).split(8)))
+    assert [len(part) for part in parts] == [32, 28] and torch.cat(parts).equal(torch.arange(60.0))

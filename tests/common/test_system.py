@@ -59,3 +59,22 @@ def allocate():
 {call}
 """
     assert int(subprocess.check_output([sys.executable, "-c", program], cwd=ROOT)) < 16
+
+
+@pytest.mark.parametrize(
+    ("groups", "files", "limit"),
+    [
+        ("0::/", {"memory.max": "4000"}, 4000),  # a container
+        ("0::/", {"memory.max": "max"}, float("inf")),
+        ("0::/slurm/job_7/step_0", {"slurm/job_7/memory.max": "800", "slurm/job_7/step_0/memory.max": "max"}, 800),
+        ("0::/slurm/job_7", {"slurm/memory.max": "500", "slurm/job_7/memory.max": "800"}, 500),
+        ("5:cpu:/other\n4:memory:/slurm/job_7", {"memory/slurm/job_7/memory.limit_in_bytes": "800"}, 800),
+    ],
+)
+def test_the_memory_limit_is_the_lowest_of_the_own_cgroup_and_those_above(groups, files, limit, tmp_path, monkeypatch):
+    for name, text in (files | {"own": groups}).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{text}\n")
+    monkeypatch.setattr(system, "OWN_CGROUPS", tmp_path / "own")
+    monkeypatch.setattr(system, "CGROUPS", tmp_path)
+    assert system.memory_limit() == limit

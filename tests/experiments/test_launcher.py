@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 import slurm
-import torch
 from checkout import ROOT
 from slurm import wait_for
 
@@ -173,7 +172,6 @@ def test_slurm_arrays_take_turns_under_a_limit(folder, cluster, data_dir, capsys
     assert f"afterany:{first}" in queued(second, "%E")
 
 
-@pytest.mark.skipif(torch.cuda.is_available(), reason="needs a machine without a GPU")
 def test_an_unusable_gpu_is_named_before_any_data_is_made(stand_ins):
     Path("go").touch()
     with pytest.raises(UserError, match="a GPU is expected"):
@@ -204,6 +202,16 @@ def test_slurm_options_replace_our_defaults(options, resources, folder, cluster)
     array = submission.submit(["true"], Args(["all"], slurm=["partition=gpu", "hold", options]), folder)
     job = re.sub(r"gres.gpu:", "", slurm.output("scontrol", "show", "job", array))
     assert re.findall(r"(?:CPUs/Task|MinMemory|TresPerNode|TresPerJob)\S+", job) == resources.split()
+
+
+@pytest.mark.parametrize(("options", "visible"), [([], ""), (["gres=none"], "0,1")])
+def test_a_laptop_job_leaves_alone_the_gpus_that_it_was_not_granted(options, visible, folder, cluster, monkeypatch):
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0,1")
+    monkeypatch.delenv("SLURM_GPUS_ON_NODE")
+    args = Args(["defaults"], laptop=True, slurm=["cpus-per-task=1", "mem=100M", *options])
+    array = submission.submit(['echo "sees $CUDA_VISIBLE_DEVICES."'], args, folder)
+    wait_for(lambda: not queued(array, "%i"))
+    assert (folder / f"slurm-{array}_0.log").read_text().splitlines()[-1] == f"sees {visible}."
 
 
 def test_a_submission_that_is_refused_halfway_leaves_nothing_queued(folder, cluster, capsys, monkeypatch):

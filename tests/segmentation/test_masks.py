@@ -225,11 +225,26 @@ def test_compile_reaches_the_networks_that_track(checkpoint, tmp_path, monkeypat
         make_masks.main(replace(args, distill=True))
 
 
+@pytest.mark.parametrize(
+    ("flags", "frames", "device", "compiles"),
+    [
+        ("", 10**7, "cuda", True),
+        ("", 1000, "cuda", False),
+        ("", 10**7, "cpu", False),
+        ("--no-compile", 10**7, "cuda", False),
+        ("--compile false", 10**7, "cuda", False),
+        ("--compile", 1000, "cpu", True),
+    ],
+)
+def test_long_tracking_on_a_gpu_compiles_unless_that_is_refused(flags, frames, device, compiles):
+    assert make_masks.should_compile(make_masks.parse_args(flags.split()), frames, device) is compiles
+
+
 def test_estimates_count_the_boxes(tmp_path, monkeypatch):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
     for env, hours in (("cheetah-run", 10), ("push", 30)):
         text = advice.make_masks(tmp_path / env, "sam", "distractor", 3_294_000, 64, needs_box=False)
-        assert f"about {hours} hours on an A100 at a compiled model's speed" in text
+        assert f"about {hours} hours on an A100" in text
 
 
 def test_the_usual_box_is_around_the_agent(tmp_path):
