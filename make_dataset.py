@@ -1,17 +1,19 @@
 """Make a dataset: play the expert and render every state clean and with distractors, with the agent's mask in each.
 
     python make_dataset.py --env cheetah-run --laptop
+    python make_dataset.py --env cartpole-swingup --expert my_policy.py --laptop
 
 Writes data/<env>/train and data/<env>/test, one process per core, and a figure of episodes. Rerun the same command to
 resume; several machines that share a disk may run it at the same time. Paper scale (the default without a preset)
-takes about 260 GB for a task of the Control Suite, and 117 GB for one of Meta-World. There, masks of the movable
-objects are stored too: --mask-source gt+object.
+takes about 260 GB for a task of the Control Suite, and 117 GB for one of Meta-World. If a task has movable
+objects, their masks are stored too: --mask-source gt+object.
 """
 
 from __future__ import annotations
 
 import contextlib
 import functools
+import hashlib
 import json
 import math
 import random
@@ -23,11 +25,10 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
 
-import gymnasium
 import numpy as np
 
 from common import advice
-from common.arguments import DATA_PRESETS, given_fields, validate_args, warn_of_unapplied_preset
+from common.arguments import DATA_PRESETS, given_fields, validate_args, value_of, warn_of_unapplied_preset
 from common.cli import (
     UserError,
     describe_changes,
@@ -39,20 +40,22 @@ from common.cli import (
     write_arrays,
 )
 from common.sim.distractors import DistractorConfig, check_clips, davis_clips
-from common.sim.envs import make_env, stack_rows
-from common.sim.experts import Expert, ExpertName, RandomPlay, load_expert
+from common.sim.envs import DistractingEnv, make_env, register, stack_rows
+from common.sim.experts import Expert, expert_for
 from common.sim.rendering import Quality, describe_renderer, is_software
 from common.system import cpu_count
-from common.tasks import get_task, is_meta_world
+from common.tasks import TASKS, get_task, is_meta_world
 
 SPLITS = ("train", "test")
 TIMED_STEPS = 5
 MAX_SHARDS = 100_000  # of a split, since a shard's number has five digits
 NEVER_KEPT = ("env", "seed", "renders")  # a command that resumes a dataset must repeat these
+CODE = ("expert", "env_module")  # they may name code, which runs only if the command itself names it
 OMITTED_IF_OFF = ("action_noise", "noise_correlation", "pushes", "seed", "laptop", "starter")  # from meta.json
+OMITTED_IF_OFF += ("env_module", "camera", "agent")
 SOFTWARE_QUALITY = {"dcs": "smooth", "dmw": "draft"}  # of --starter, if no GPU renders
 
-# What each preset changes, on the Control Suite (dcs) and on Meta-World (dmw).
+# What each preset changes, on Meta-World (dmw), and on the Control Suite (dcs) and all other tasks.
 SIZES = ("train_transitions", "test_transitions", "shard_transitions")
 PAPER_SIZES = {"dcs": (9_000_000, 1_000_000, 10_000), "dmw": (1_000_000, 100_000, 2500)}
 STARTER_SIZES = {"dcs": (450_000, 50_000, 10_000), "dmw": (150_000, 15_000, 2500)}  # the methods label 128,000
@@ -79,7 +82,7 @@ LAPTOP_BY_TASK = {
 @dataclass(frozen=True)
 class Args:
     env: str = "cheetah-run"
-    """task: cheetah-run, walker-run, hopper-hop, humanoid-walk, or one of Meta-World's 50 by its name without -v3"""
+    """task: one of the Control Suite, one of Meta-World's 50 without -v3, or a Gymnasium id such as Hopper-v5"""
     train_transitions: int = 9_000_000
     """transitions of the train split, at least: no episode is cut short to meet the number"""
     test_transitions: int = 1_000_000
@@ -88,9 +91,10 @@ class Args:
     """transitions of a file, about; a process holds them in memory (250 MB)"""
     episode_length: int = 1000
     """steps after which an episode is cut (on Meta-World it also ends on success)"""
-    expert: ExpertName = "laom"
+    expert: str = "laom"
     """laom: the paper's (Control Suite), downloaded; student: small copies in experts/; scripted: Meta-World's own;
-    play: random motions on Meta-World, as labels for other tasks (label_actions.py --labels-from)"""
+    play: random motions on Meta-World, as labels for other tasks (label_actions.py --labels-from);
+    on any task, FILE.py with a function act(state), or random"""
     expert_dir: Path | None = None
     """folder of the expert's files; None: the usual place"""
     renders: tuple[Literal["clean", "distractor"], ...] = ("clean", "distractor")
@@ -130,16 +134,27 @@ class Args:
     """the paper's distractors in under 10 GB; a method script without a preset makes it on a machine with a GPU"""
     pushes: float = 0.0
     """Control Suite: standard deviation, in rad/s, of random pushes that tilt the body in one of 50 steps"""
+    env_module: str | None = None
+    """FILE.py or module that registers your own Gymnasium environment"""
+    camera: tuple[str, ...] = ()
+    """name or number of a camera; beyond the Control Suite also X Y Z DISTANCE AZIMUTH ELEVATION; empty: the task's"""
+    agent: tuple[str, ...] = ()
+    """bodies of the agent, with all that they carry; empty: those that actuators move, and what they are mounted on"""
 
     def __post_init__(self) -> None:
         if self.quick + self.laptop + self.starter > 1:
             raise UserError("--starter, --quick and --laptop are presets; give one of them")
-        if self.pushes and is_meta_world(self.env):
-            raise UserError(f"--pushes is for the Control Suite, and {self.env} is a task of Meta-World")
+        if self.pushes and self.env.partition("-")[0] not in ("cheetah", "walker", "hopper", "humanoid"):
+            raise UserError(f"--pushes is for the Control Suite's cheetah, walker, hopper and humanoid, not {self.env}")
 
     @property
     def folder(self) -> Path:
         return self.data_dir / self.env
+
+
+def suite_of(env: str) -> str:
+    """The suite whose presets a task takes."""
+    return "dmw" if is_meta_world(env) else "dcs"
 
 
 def defaults(env: str, quick: bool, laptop: bool = False, starter: bool = False) -> Args:
@@ -149,14 +164,16 @@ def defaults(env: str, quick: bool, laptop: bool = False, starter: bool = False)
     if starter:
         sizes, changes = STARTER_SIZES, {"renders": ("distractor",), "starter": True}
     elif laptop:
-        changes = LAPTOP | LAPTOP_BY_SUITE[task.suite] | LAPTOP_BY_TASK.get(env, {}) | {"laptop": True}
+        changes = LAPTOP | LAPTOP_BY_SUITE[suite_of(env)] | LAPTOP_BY_TASK.get(env, {}) | {"laptop": True}
         sizes = LAPTOP_SIZES
     elif quick:
         sizes, changes = QUICK_SIZES, QUICK | {"quick": True}
     settings = {"episode_length": task.max_steps, "image_size": task.image_size, "expert": "student"} | changes
     if task.suite == "dmw":
         settings["expert"] = "scripted"
-    return Args(env=env, **dict(zip(SIZES, sizes[task.suite])), **settings)
+    if env not in TASKS:  # a shorter episode might end before the task is done
+        settings |= {"expert": "", "episode_length": task.max_steps}
+    return Args(env=env, **dict(zip(SIZES, sizes[suite_of(env)])), **settings)
 
 
 def chosen_settings(args: Args, given: Collection[str]) -> set[str]:
@@ -167,14 +184,16 @@ def chosen_settings(args: Args, given: Collection[str]) -> set[str]:
 
 def with_begun_settings(args: Args, chosen: Collection[str]) -> Args:
     """The arguments with the settings that they leave out taken from the dataset, if the same preset has begun it."""
-    begun = {name: getattr(Args, name) for name in OMITTED_IF_OFF} | read_json(args.folder / "meta.json")
+    begun = {name: settings_of(Args())[name] for name in OMITTED_IF_OFF} | read_json(args.folder / "meta.json")
     if "train_transitions" not in begun or any(begun.get(name, False) != getattr(args, name) for name in DATA_PRESETS):
         return args
     differing = [name for name, value in settings_of(args).items() if begun.get(name, value) != value]
-    kept = {name: begun[name] for name in differing if name not in {*NEVER_KEPT, *chosen}}
+    named = {*NEVER_KEPT, *chosen, "env_module", *(f"{name}_sha256" for name in CODE)}
+    named |= {"expert"} if str(begun.get("expert")).endswith(".py") else set()
+    kept = {name: begun[name] for name in differing if name not in named}
     if kept:
         print(f"{args.folder} keeps its {' '.join(as_flags(kept))}; for the preset's, take another --data-dir")
-    args = replace(args, **kept)
+    args = replace(args, **{name: tuple(each) if isinstance(each, list) else each for name, each in kept.items()})
     validate_args(args)
     return args
 
@@ -188,11 +207,13 @@ def as_flags(settings: dict[str, Any]) -> list[str]:
 
 def with_affordable_quality(args: Args) -> Args:
     """The arguments of a new starter dataset, with a cheaper quality if OpenGL renders in software."""
-    with contextlib.closing(make_env(args.env, renders=("clean",), masks=False, quality="fast")) as env:
+    with contextlib.closing(
+        make_env(args.env, args.env_module, renders=("clean",), quality="fast", agent=args.agent)
+    ) as env:
         env.reset(seed=0)
         if not is_software(describe_renderer()):
             return args
-    quality = SOFTWARE_QUALITY[get_task(args.env).suite]
+    quality = SOFTWARE_QUALITY[suite_of(args.env)]
     cause = "OpenGL renders in software, where shadows and reflections (--quality full) would take hours"
     print(f"{cause}, so this takes --quality {quality}", flush=True)
     return replace(args, quality=quality)
@@ -203,6 +224,11 @@ def settings_of(args: Args) -> dict[str, Any]:
     settings = {name: value for name, value in asdict(args).items() if name not in ("data_dir", "workers", "check")}
     if not args.action_noise:
         settings["noise_correlation"] = 0.0
+    for name in CODE:  # a file is known by its content, wherever it lies
+        if (path := Path(settings[name] or "")).suffix == ".py":
+            if not path.is_file():
+                raise UserError(f"--{name.replace('_', '-')} {path}: there is no such file")
+            settings |= {name: path.name, f"{name}_sha256": hashlib.sha256(path.read_bytes()).hexdigest()}
     return json.loads(json.dumps(settings, default=str))
 
 
@@ -214,6 +240,7 @@ def require_same_flags(args: Args) -> None:
     if "train_transitions" not in meta:
         raise UserError(f"{folder} holds an imported or converted dataset; take {way_out}")
     old = {name: meta.get(name, value) for name, value in settings_of(defaults(args.env, args.quick)).items()}
+    old |= {f"{name}_sha256": meta[f"{name}_sha256"] for name in CODE if f"{name}_sha256" in meta}
     if old == new:
         return
     flags = [f"--{name}" for name in DATA_PRESETS if old[name]]
@@ -237,7 +264,7 @@ def ar1_noise(seed: int, deviation: float, correlation: float, size: int) -> Ite
 
 
 @functools.cache
-def make_player(args: Args, split: str) -> tuple[gymnasium.Env, Expert]:
+def make_player(args: Args, split: str) -> tuple[DistractingEnv, Expert]:
     """The environment and the expert; a worker keeps them from one file to the next."""
     distractors = DistractorConfig(
         backgrounds=args.backgrounds,
@@ -248,6 +275,7 @@ def make_player(args: Args, split: str) -> tuple[gymnasium.Env, Expert]:
     )
     env = make_env(
         args.env,
+        args.env_module,
         split=split,
         renders=args.renders,
         quality=args.quality,
@@ -255,20 +283,23 @@ def make_player(args: Args, split: str) -> tuple[gymnasium.Env, Expert]:
         image_size=args.image_size,
         max_steps=args.episode_length,
         pushes=args.pushes,
+        camera=args.camera,
+        agent=args.agent,
         at_most=True,  # `main` refuses a --num-videos of the user's that is not met
     )
-    return env, load_expert(args.env, args.expert, args.expert_dir)
+    return env, expert_for(env, args.expert, args.expert_dir)
 
 
 def play(
-    env: gymnasium.Env, expert: Expert, seed: int, action_noise: float = 0.0, noise_correlation: float = 0.0
+    env: DistractingEnv, expert: Expert, seed: int, action_noise: float = 0.0, noise_correlation: float = 0.0
 ) -> dict[str, np.ndarray]:
     """An episode of L steps as arrays (L + 1, ...): a row is a frame and the step from it, the last one has none.
 
+    `success` is true on the last step of an episode that ends solved.
     And the number of the clip behind it, `background` (1,); -1 without a distractor render.
     """
     observation, info = env.reset(seed=seed)
-    if isinstance(expert, RandomPlay):
+    if hasattr(expert, "reset"):
         expert.reset(seed)
     noise = ar1_noise(seed, action_noise, noise_correlation, env.action_space.shape[0])
     rows: list[dict[str, Any]] = []
@@ -277,9 +308,11 @@ def play(
         action = expert(observation["state"])
         if action_noise:  # clipped first too, or an action far beyond its limit would hide the noise
             action = (action.clip(-1, 1) + next(noise)).clip(-1, 1).astype(np.float32)
-        following, reward, terminated, truncated, _ = env.step(action)
-        rows.append(observation | {"action": action, "reward": np.float32(reward), "success": terminated})
-        observation, ended = following, terminated or truncated
+        following, reward, terminated, truncated, outcome = env.step(action)
+        ended = terminated or truncated
+        success = ended and outcome.get("success", False)
+        rows.append(observation | {"action": action, "reward": np.float32(reward), "success": success})
+        observation = following
     rows.append(observation | {"action": np.full_like(action, np.nan), "reward": np.float32(0), "success": False})
     return stack_rows(rows) | {"background": np.array([info.get("background", -1)])}
 
@@ -303,9 +336,11 @@ def make_shard(args: Args, split: str, path: Path, wanted: int) -> None:
     write_arrays(path, arrays | {"episode_start": np.array(starts)})
 
 
-def seconds_per_step(env: gymnasium.Env, expert: Expert) -> float:
+def seconds_per_step(env: DistractingEnv, expert: Expert) -> float:
     """The median time of the first few steps of an episode, with their rendering."""
     observation, _ = env.reset(seed=0)
+    if hasattr(expert, "reset"):
+        expert.reset(0)
     seconds = []
     for _ in range(TIMED_STEPS):
         start = time.perf_counter()
@@ -316,8 +351,11 @@ def seconds_per_step(env: gymnasium.Env, expert: Expert) -> float:
     return float(np.median(seconds))
 
 
-def try_players(args: Args) -> tuple[float, str, dict[str, list[str]]]:
-    """The time of a step, the renderer, and each split's clips. What is missing shows here, or is downloaded once."""
+def try_players(args: Args) -> tuple[float, str, dict[str, Any]]:
+    """The time of a step, the renderer, and what meta.json says of actions and clips. Prints the agent and the camera.
+
+    What is missing shows here, or is downloaded once.
+    """
     clips = {}
     for split in SPLITS:
         env, expert = make_player(args, split)
@@ -326,16 +364,15 @@ def try_players(args: Args) -> tuple[float, str, dict[str, list[str]]]:
             step_seconds = seconds_per_step(env, expert)
             renderer = describe_renderer() if args.renders else "nothing"
         clips[split] = [clip.name for clip in env.clips]
-    return step_seconds, renderer, clips
-
-
-def mask_names(env: str) -> list[str]:
-    return ["gt", "object"] if is_meta_world(env) else ["gt"]
+    print(env.describe(), flush=True)
+    low, high = env.action_range.tolist()
+    actions = {"action_dim": len(low)} | ({"action_low": low, "action_high": high} if env.is_scaled else {})
+    return step_seconds, renderer, actions | {"clips": clips}
 
 
 def gigabytes_of(args: Args, transitions: int) -> float:
     """The size of the colors and masks of so many frames."""
-    return transitions * len(args.renders) * args.image_size**2 * (3 + len(mask_names(args.env)) / 8) / 1e9
+    return transitions * len(args.renders) * args.image_size**2 * (3 + (1 + is_meta_world(args.env)) / 8) / 1e9
 
 
 def begin_starter(args: Args) -> None:
@@ -381,8 +418,10 @@ def summarize(args: Args) -> None:
     from common.data import Dataset  # only here: they import torch, which no worker needs
     from common.pictures import contact_sheet
 
+    arrays = Dataset(args.data_dir, args.env, "test", render=args.renders[0]).shards[0]
+    masks = "gt+object" if f"{args.renders[0]}/object" in arrays else "gt"
     datasets = [
-        Dataset(args.data_dir, args.env, split, render=render, mask_source="+".join(mask_names(args.env)))
+        Dataset(args.data_dir, args.env, split, render=render, mask_source=masks)
         for split in SPLITS
         for render in args.renders
     ]
@@ -390,7 +429,7 @@ def summarize(args: Args) -> None:
     for dataset in datasets[:: len(args.renders)]:
         returns = np.add.reduceat(dataset.load("reward"), dataset.episode_start[:-1])
         outcome = f"return {returns.mean():.1f} +- {returns.std():.1f}"
-        if is_meta_world(args.env):
+        if is_meta_world(args.env) or dataset.load("success").any():
             outcome += f", success rate {dataset.load('success').sum() / len(returns):.2f}"
         print(f"{dataset.folder}: {len(dataset.transitions):,} transitions in {len(returns):,} episodes, {outcome}")
     print(f"Look at {args.folder / 'episodes.png'}")
@@ -399,6 +438,7 @@ def summarize(args: Args) -> None:
 def main(args: Args, given: Collection[str] = ()) -> None:
     """Makes or finishes a dataset. given: the flags that the command line names, even with the preset's values."""
     validate_args(args)
+    register(args.env, args.env_module)
     chosen, is_begun = chosen_settings(args, given), (args.folder / "meta.json").exists()
     if is_begun:
         args = with_begun_settings(args, chosen)
@@ -417,15 +457,15 @@ def main(args: Args, given: Collection[str] = ()) -> None:
     if args.starter:
         begin_starter(args)
 
-    step_seconds, renderer, clips = in_worker(try_players, args, flag="--workers")
-    for split, names in clips.items():
+    step_seconds, renderer, described = in_worker(try_players, args, flag="--workers")
+    for split, names in described["clips"].items():
         if 0 < len(names) < (args.num_videos or 0):
             if "num_videos" in chosen:
                 cause = f"{args.backgrounds} has {len(names)} clips for the {split} split"
                 raise UserError(f"--num-videos {args.num_videos}: {cause}")
             print(f"The {split} split gets all its {len(names)} clips; the preset takes up to {args.num_videos}")
     settings = {name: value for name, value in settings_of(args).items() if value or name not in OMITTED_IF_OFF}
-    settings |= {"action_dim": get_task(args.env).action_dim, "shards": shards, "clips": clips}
+    settings |= described | {"shards": shards}
     remedy = f"Repeat them to resume, take another --data-dir, or delete {args.folder}."
     keep_settings(args.folder / "meta.json", settings, remedy, settings_of(defaults(args.env, args.quick)))
     if jobs:
@@ -443,5 +483,6 @@ def main(args: Args, given: Collection[str] = ()) -> None:
 if __name__ == "__main__":
     from common.command import parse_command  # only here: it imports torch, which no worker needs
 
+    register(value_of(sys.argv[1:], "env", Args.env), value_of(sys.argv[1:], "env_module", None))
     args, _ = parse_command(defaults, sys.argv[1:], __doc__)
     main(args, given_fields(sys.argv[1:]))

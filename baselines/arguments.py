@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, Literal
 
@@ -73,7 +74,7 @@ QUICK_DMW = {"policy_updates": 200, "eval_steps": 250}
 GPU_GIB = {"dcs": 9.0, "dmw": 10.0}  # MaskLAM's, so that the baselines run --laptop on the same GPUs
 
 
-def task_defaults(env: str, quick: bool, laptop: bool = False) -> dict[str, Any]:
+def task_defaults(env: str, quick: bool, laptop: bool = False, argv: Sequence[str] = ()) -> dict[str, Any]:
     """What differs from the defaults of `Args` on a task."""
     changes: dict[str, Any] = {"env": env, "quick": quick, "laptop": laptop}
     if is_meta_world(env):
@@ -83,6 +84,6 @@ def task_defaults(env: str, quick: bool, laptop: bool = False) -> dict[str, Any]
     if quick and is_meta_world(env):
         changes |= QUICK_DMW
     if laptop:
-        preset = recipe.preset(env)
+        preset = recipe.preset(env, argv)
         changes |= {name: value for name, value in preset.items() if hasattr(Args, name)}
     return changes

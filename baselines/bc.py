@@ -8,6 +8,7 @@ Labels, network and rollouts are those of the method scripts with the same flags
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from functools import partial
 
 import torch
@@ -25,17 +26,17 @@ from laptop_recipe import cloning
 LAPTOP_TUNED = {"humanoid-walk": {"action_gain": 2.0}}  # behavior cloning needs more than MaskLAM
 
 
-def defaults(env: str, quick: bool, laptop: bool = False) -> Args:
-    changes = arguments.task_defaults(env, quick, laptop)
+def defaults(env: str, quick: bool, laptop: bool = False, argv: Sequence[str] = ()) -> Args:
+    changes = arguments.task_defaults(env, quick, laptop, argv)
     if laptop:
         changes |= LAPTOP_TUNED.get(env, {})
     return Args(**changes)
 
 
-def main(args: Args) -> None:
+def main(args: Args, default: Args | None = None) -> None:
     device = get_device(args.device)
     train_set, test_set = open_labelled(args)
-    run = Run(args, defaults(args.env, args.quick, args.laptop), __file__, train_set, has_lam=False)
+    run = Run(args, default or defaults(args.env, args.quick, args.laptop), __file__, train_set, has_lam=False)
     if run.is_finished(args):
         return
     evaluation.check(train_set, test_set, args)
@@ -55,4 +56,4 @@ def main(args: Args) -> None:
 
 
 if __name__ == "__main__":
-    main(parse_command(defaults, sys.argv[1:], __doc__, arguments.GPU_GIB)[0])
+    main(*parse_command(defaults, sys.argv[1:], __doc__, arguments.GPU_GIB))

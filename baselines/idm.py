@@ -28,8 +28,9 @@ from common.data import Batch, Dataset, normalise, shuffled
 from common.device import get_device
 from common.masks import resize, unpack_masks
 from common.run import Run
-from common.tasks import TASKS, is_meta_world
+from common.tasks import is_meta_world
 from laptop_recipe import cloning, levelling
+from laptop_recipe.presets import suite_of
 
 
 @dataclass
@@ -67,15 +68,17 @@ LAPTOP_TUNED = {  # by suite, the best point of the methods' grid, the best shif
 def defaults(env: str, quick: bool, laptop: bool = False, argv: Sequence[str] = ()) -> Args:
     """The IDM gets the schedule of MaskLAM's stage 1. argv: the words of the command, if there is one."""
     dmw = is_meta_world(env)
-    changes = arguments.task_defaults(env, quick, laptop)
+    changes = arguments.task_defaults(env, quick, laptop, argv)
     if dmw:
         changes |= {"idm_epochs": 4, "idm_lr": 3e-4}
     if quick:
         changes |= {"idm_scale": 1, "idm_updates": 240 if dmw else 640, "idm_lr": 1e-3, "probe_size": 1000}
     if laptop:
         changes |= {"idm_scale": 2, "idm_updates": 6000, "idm_lr": 2e-3, "probe_size": 640, "input_mask": True}
-    if laptop and env in TASKS:  # for each label budget, the pixels of MaskLAM's stage 1, and more samples
-        changes |= {"idm_updates": 1000 if dmw else 1800, "idm_size": 64} | LAPTOP_TUNED[TASKS[env].suite]
+    if laptop and (
+        suite := suite_of(env, argv)
+    ):  # for each label budget, the pixels of MaskLAM's stage 1, and more samples
+        changes |= {"idm_updates": 1000 if dmw else 1800, "idm_size": 64} | LAPTOP_TUNED[suite]
         if "weight_decay" in given_fields(argv):  # it also applies to the IDM
             del changes["idm_weight_decay"]
     return Args(**changes)

@@ -7,7 +7,7 @@ from typing import Any
 
 from common.cli import UserError, read_json
 from common.installation import python_command
-from common.tasks import get_task, is_meta_world
+from common.tasks import TASKS, get_task, is_meta_world
 
 # Rough rates, see docs/masks.md.
 TRACKING_CPU = 1 / 19  # frames/s of one core, SAM at 1024 pixels
@@ -32,7 +32,7 @@ def command(script: str, folder: Path, *flags: str) -> str:
 def dataset_gigabytes(env: str, quick: bool) -> float:
     """The size of a task's dataset with the defaults of make_dataset.py."""
     suite = get_task(env).suite
-    return 0.5 if quick else {"dcs": 260, "dmw": 117}[suite]
+    return 0.5 if quick else 117 if suite == "dmw" else 260
 
 
 def mask_kind(settings: dict[str, Any]) -> str:
@@ -63,6 +63,9 @@ def no_dataset(folder: Path) -> str:
         raise UserError(
             f"{folder.absolute()} has no meta.json; if it is elsewhere, give --data-dir. {error}"
         ) from error
+    if folder.name not in TASKS:
+        make = command("make_dataset.py", folder, "--expert", "FILE.py", "--laptop")
+        return f"{folder}: no dataset. Make it with `{make}`, as docs/tasks.md shows"
     ways = {
         "for a trial": command("make_dataset.py", folder, "--quick", "--backgrounds", "synthetic"),
         "on a laptop": command("make_dataset.py", folder, "--laptop"),

@@ -7,13 +7,13 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TypeVar
 
-from common.arguments import DATA_PRESETS, expand_home, given_fields, has_switch, parse_flags, value_of
+from common.arguments import DATA_PRESETS, PRESETS, expand_home, given_fields, has_switch, parse_flags, value_of
 from common.cli import UserError
 from common.device import choose_device, machine, memory_gib, uses_bfloat16
 from common.limits import check_name
-from common.missing_data import has_runs, is_custom_dataset, preset_of, resolve_data_dir
+from common.missing_data import has_runs, is_custom_dataset, is_own_dataset, preset_of, resolve_data_dir
 from common.run.flags import StageFlags, print_grouped_help
-from common.tasks import TASKS
+from common.tasks import TASKS, is_meta_world
 
 Args = TypeVar("Args")
 
@@ -28,7 +28,7 @@ def parse_command(
 
     defaults: the script's `defaults(env, quick)`. It also gets `laptop`, `starter` and `argv` if it has them.
     gpu_gib: the GPU memory that the script needs without a preset, by suite. If it is given, a command without a
-    preset runs --laptop on a CPU or a smaller GPU.
+    preset runs --laptop on a CPU or a smaller GPU, and on a dataset of the user's expert the preset that made it.
     """
     parameters = inspect.signature(defaults).parameters
     flags = type(defaults("cheetah-run", False))  # the script's Args, in which a copy may have changed these four
@@ -44,13 +44,18 @@ def parse_command(
     given, wants_help = given_fields(words), bool({"-h", "--help"} & {*words})
     folder, runs_dir = Path(expand_home(data_dir), env), Path(expand_home(runs_dir or "runs"))
     is_chosen = "data_dir" in given or folder.parent != Path("data")
-    reason = None
-    if gpu_gib and env in TASKS and not (preset or wants_help or "laptop" in given):
-        if may_fall_back(folder, runs_dir, Path(inspect.getfile(defaults)).stem, is_chosen):
-            reason = why_too_small(device, gpu_gib[TASKS[env].suite], "batch_size" in given)
+    reason, fallback = None, "laptop"
+    if gpu_gib and not (preset or wants_help or "laptop" in given):
+        is_own = is_own_dataset(folder)
+        if is_own and (begun := preset_of(folder)) in PRESETS:  # nothing here can make a larger one
+            reason, fallback = f"{folder} is a dataset of --{begun}", str(begun)
+        elif (is_own or env in TASKS) and may_fall_back(
+            folder, runs_dir, Path(inspect.getfile(defaults)).stem, is_chosen
+        ):
+            reason = why_too_small(device, gpu_gib["dmw" if is_meta_world(env) else "dcs"], "batch_size" in given)
     if reason:
-        print(f"{reason}, so this runs --laptop", flush=True)
-        preset = "laptop"
+        print(f"{reason}, so this runs --{fallback}", flush=True)
+        preset = fallback
 
     dataset = preset or ("starter" if gpu_gib else None)
     if dataset and "laptop" in parameters and not wants_help and (reason or not is_chosen):

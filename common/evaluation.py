@@ -20,7 +20,7 @@ from common.data import NO_LABELS, Batch, Dataset, ordered
 from common.device import at_most_threads, autocast, on_cpu, without_cudnn_search
 from common.masks import unpack_masks
 from common.system import call_in_worker, cpu_count
-from common.tasks import TASKS
+from common.tasks import TASKS, rollout_steps
 
 SEED = 0xE7A1  # of the evaluation episodes: the same for all methods and training seeds, and no data set has it
 # Least squares on n samples of d dimensions inflates the test error by about d / (n - d): a quarter at n = 5 d.
@@ -239,7 +239,8 @@ def probe(
 def env_maker(test_set: Dataset, args: Any) -> Callable[[], gymnasium.Env]:
     from common.sim.envs import make_test_env  # only here: it imports the simulators
 
-    return partial(make_test_env, test_set.meta, test_set.render, args.clips_dir, args.eval_steps)
+    module = getattr(args, "env_module", None)
+    return partial(make_test_env, test_set.meta, test_set.render, args.clips_dir, args.eval_steps, env_module=module)
 
 
 def check(train_set: Dataset, test_set: Dataset, args: Any, needs_labels: bool = True) -> None:
@@ -305,8 +306,8 @@ def rollout(
 ) -> dict[str, Any]:
     """Plays --eval-episodes episodes on held-out backgrounds, --eval-envs side by side, a process each.
 
-    act: uint8 frames (N, history, H, W, 3), the newest last, to actions (N, A). Returns the returns, their mean, on
-    Meta-World the success rate, and `normalised`. No simulator goes on from recorded videos: there it is `open_loop`.
+    act: uint8 frames (N, history, H, W, 3), the newest last, to actions (N, A). Returns the returns, their mean, the
+    success rate if the task has one, and `normalised`. Recorded videos have no simulator: there it is `open_loop`.
     video: the file in which to save the first episodes.
     reset: for a policy with a state; it is called whenever new episodes begin.
     """
@@ -320,6 +321,7 @@ def rollout(
     name = f"{test_set.render}/observation"
     count, num_envs = args.eval_episodes, min(args.eval_envs, args.eval_episodes)
     returns, successes = [], []
+    has_success = False
     filmed: list[list[np.ndarray]] = [[] for _ in range(min(count, VIDEO_EPISODES) if video else 0)]
     torch.cuda.empty_cache()  # each environment's OpenGL context needs GPU memory that training has left cached
     with simulators(make, num_envs) as envs, at_most_threads(cpu_count() - num_envs):
@@ -333,13 +335,14 @@ def rollout(
             while running.any():  # those that have ended go on, but do not count
                 with torch.inference_mode(), autocast(device):
                     action = act(torch.from_numpy(frames).to(device)).float().clamp(-1, 1).cpu().numpy()
-                observation, reward, terminated, truncated, _ = envs.step(action)
+                observation, reward, terminated, truncated, info = envs.step(action)
                 frames = np.concatenate([frames[:, 1:], observation[name][:, None]], axis=1)
                 for episode, frame, is_running in zip(filmed[first:], observation[name], running):
                     if is_running:
                         episode.append(frame.copy())
                 total += reward * running
-                success |= terminated & running  # episodes of Meta-World end on success, others never do
+                success = np.where(running, info.get("success", False), success)  # that of the last step counts
+                has_success |= "success" in info
                 running &= ~(terminated | truncated)
             returns += total.tolist()
             successes += success.tolist()
@@ -347,7 +350,7 @@ def rollout(
         write_video(video, filmed)
     result = {"return": float(np.mean(returns[:count])), "returns": returns[:count]}
     result["return_ci95"] = mean_interval(returns[:count])
-    if TASKS[test_set.env].suite == "dmw":
+    if has_success:
         result["success_rate"] = float(np.mean(successes[:count]))
         result["success_rate_ci95"] = rate_interval(successes[:count])
     return result | normalised(result, test_set, args.eval_steps)
@@ -356,18 +359,21 @@ def rollout(
 def normalised(result: dict[str, Any], test_set: Dataset, steps: int | None) -> dict[str, float | None]:
     """The score on the scale of the paper's tables, if it has the task, and relative to the expert that made the data.
 
-    None where their episodes had another length, since a return grows with the steps.
+    None where their episodes had another length, since a return grows with the steps. Negative returns are costs, so
+    their ratio is inverted: 1 is still the expert's level, and less is worse.
     """
-    task = TASKS[test_set.env]
-    steps = steps or task.max_steps
-    expert = None
-    if test_set.shards:  # evaluate.py also works without the dataset
-        of_step = test_set.load("success" if task.suite == "dmw" else "reward")
-        expert = np.add.reduceat(of_step.astype(np.float64), test_set.episode_start[:-1]).mean()
-    score = result["success_rate"] if task.suite == "dmw" else result["return"]
+    usual = rollout_steps(test_set.env, test_set.meta)
+    steps = steps or usual
+    relative = None
+    if test_set.shards and steps == test_set.meta["episode_length"]:  # evaluate.py also works without the dataset
+        metric, array = ("success_rate", "success") if "success_rate" in result else ("return", "reward")
+        expert = float(np.add.reduceat(test_set.load(array).astype(np.float64), test_set.episode_start[:-1]).mean())
+        score = result[metric]
+        relative = score / expert if expert > 0 else expert / score if max(expert, score) < 0 else None
+    is_papers = test_set.env in TASKS and steps == usual
     return {
-        "normalised_paper": task.paper_score(result) if steps == task.max_steps else None,
-        "normalised_data": float(score / expert) if steps == test_set.meta["episode_length"] and expert else None,
+        "normalised_paper": TASKS[test_set.env].paper_score(result) if is_papers else None,
+        "normalised_data": relative,
     }
 
 

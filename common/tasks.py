@@ -1,4 +1,4 @@
-"""The tasks: sizes, cameras and, of the paper's fourteen, its reference numbers."""
+"""The tasks: their names, lengths and, of the paper's fourteen, its reference numbers."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import difflib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Literal
+
+import gymnasium
 
 from common.cli import UserError
 
@@ -15,21 +17,17 @@ class Task:
     """What is fixed about a task; everything else is an option of `common.sim.envs.make_env`."""
 
     name: str
-    suite: Literal["dcs", "dmw"]
-    action_dim: int
-    state_dim: int
-    """length of the flattened state; on the Control Suite the observations in alphabetical order of their names"""
-    max_steps: int
+    suite: Literal["dcs", "dmw", "gym"]
+    max_steps: int = 1000
     """transitions per episode, at most"""
-    image_size: int
+    image_size: int = 64
     """height and width of a frame in pixels"""
-    camera: int | str
-    expert_score: float | None
+    expert_score: float | None = None
     """the paper's expert: mean return (Control Suite) or success rate (Meta-World); None: not a task of the paper"""
-    action_variance: float | None
+    action_variance: float | None = None
     """of the paper's expert, mean over the dimensions"""
-    floor_alpha: float | None = None
-    """opacity of the floor in the distractor render, so that the background shows through (Control Suite only)"""
+    floor_alpha: float = 0.3
+    """opacity of the floor in the distractor render, so that the background shows through"""
 
     def paper_score(self, rollouts: Mapping[str, Any]) -> float | None:
         """A policy's score as the paper's tables have it: the return over the expert's, or the success rate itself."""
@@ -38,14 +36,26 @@ class Task:
         return rollouts["success_rate"] if self.suite == "dmw" else rollouts["return"] / self.expert_score
 
 
-def _dcs(name: str, action_dim: int, state_dim: int, score: float, variance: float, floor_alpha: float = 1.0) -> Task:
-    return Task(name, "dcs", action_dim, state_dim, 1000, 64, 0, score, variance, floor_alpha)
+def _dcs(name: str, score: float | None = None, variance: float | None = None) -> Task:
+    alpha = FLOOR_ALPHA.get(name.partition("-")[0], Task.floor_alpha)
+    return Task(name, "dcs", expert_score=score, action_variance=variance, floor_alpha=alpha)
 
 
 def _dmw(name: str, score: float | None = None, variance: float | None = None) -> Task:
-    return Task(name, "dmw", 4, 39, 500, 128, "corner", score, variance)
+    return Task(name, "dmw", 500, 128, score, variance)
 
 
+FLOOR_ALPHA = {"cheetah": 1.0, "walker": 1.0, "hopper": 1.0, "reacher": 0.0}  # as in the Distracting Control Suite
+# The Control Suite's other tasks. They are listed so that a name is known without importing the simulators.
+OTHER_DCS = """
+acrobot-swingup acrobot-swingup_sparse ball_in_cup-catch cartpole-balance cartpole-balance_sparse cartpole-swingup
+cartpole-swingup_sparse cartpole-two_poles cartpole-three_poles dog-stand dog-walk dog-trot dog-run dog-fetch
+finger-spin finger-turn_easy finger-turn_hard fish-upright fish-swim hopper-stand humanoid-stand humanoid-run
+humanoid-run_pure_state humanoid_CMU-stand humanoid_CMU-walk humanoid_CMU-run lqr-lqr_2_1 lqr-lqr_6_2
+manipulator-bring_ball manipulator-bring_peg manipulator-insert_ball manipulator-insert_peg pendulum-swingup
+point_mass-easy point_mass-hard quadruped-walk quadruped-run quadruped-escape quadruped-fetch reacher-easy reacher-hard
+stacker-stack_2 stacker-stack_4 swimmer-swimmer6 swimmer-swimmer15 walker-stand walker-walk
+""".split()
 # Meta-World's other forty.
 OTHERS = """
 assembly basketball bin-picking box-close button-press button-press-topdown-wall button-press-wall coffee-button
@@ -56,13 +66,14 @@ shelf-place soccer stick-pull stick-push sweep sweep-into
 """.split()
 
 
+# The tasks for which the project has experts and tuned presets.
 TASKS: dict[str, Task] = {
     task.name: task
     for task in (
-        _dcs("cheetah-run", 6, 17, 837.67, 0.6787),
-        _dcs("walker-run", 6, 24, 738.37, 0.6729),
-        _dcs("hopper-hop", 4, 15, 307.33, 0.7454),
-        _dcs("humanoid-walk", 21, 67, 616.52, 0.4221, floor_alpha=0.3),
+        _dcs("cheetah-run", 837.67, 0.6787),
+        _dcs("walker-run", 738.37, 0.6729),
+        _dcs("hopper-hop", 307.33, 0.7454),
+        _dcs("humanoid-walk", 616.52, 0.4221),
         _dmw("reach", 1.0, 0.0372),
         _dmw("push", 1.0, 0.1311),
         _dmw("pick-place", 1.0, 0.2286),
@@ -76,15 +87,40 @@ TASKS: dict[str, Task] = {
         *map(_dmw, OTHERS),
     )
 }
+NAMED_TASKS = TASKS | {name: _dcs(name) for name in OTHER_DCS}  # all but Gymnasium's
+
+
+def gymnasium_spec(name: str) -> Any:
+    """The EnvSpec of an id without its namespace, or None. `gymnasium.make` would import the module of `module:id`."""
+    specs = (spec for key, spec in gymnasium.registry.items() if key.rpartition("/")[2] == name)
+    return next((spec for spec in specs if spec.namespace != "masklam"), None)
+
+
+def is_task(name: str) -> bool:
+    return name in NAMED_TASKS or bool(gymnasium_spec(name))
 
 
 def get_task(name: str) -> Task:
     """The task called `name`; UserError with those of similar names if there is none."""
-    if name in TASKS:
-        return TASKS[name]
-    close = difflib.get_close_matches(name, TASKS)
+    if name in NAMED_TASKS:
+        return NAMED_TASKS[name]
+    if spec := gymnasium_spec(name):
+        return Task(name, "gym", spec.max_episode_steps or Task.max_steps)
+    ids = [key.rpartition("/")[2] for key, spec in gymnasium.registry.items() if spec.namespace != "masklam"]
+    close = difflib.get_close_matches(name, [*NAMED_TASKS, *ids])
     hint = f"; did you mean {' or '.join(close)}?" if close else "."
-    raise UserError(f"{name} is no data set and no task{hint} common/tasks.py lists all tasks. Videos: import_data.py")
+    ways = "Your own environment needs --env-module (docs/tasks.md). Videos: import_data.py"
+    raise UserError(f"{name} is no data set and no task{hint} common/tasks.py lists the tasks. {ways}")
+
+
+def has_own_expert(meta: Mapping[str, Any]) -> bool:
+    """Whether make_dataset.py played a user's file or random actions, as it must on a task that TASKS lacks."""
+    return meta.get("expert") == "random" or "expert_sha256" in meta
+
+
+def rollout_steps(env: str, meta: Mapping[str, Any]) -> int:
+    """The usual length of a rollout: the paper's, or else that of the expert to which its score is relative."""
+    return TASKS[env].max_steps if env in TASKS else meta["episode_length"]
 
 
 def is_meta_world(name: str) -> bool:
@@ -97,7 +133,7 @@ def has_paper_episodes(env: str, meta: Mapping[str, Any]) -> bool:
 
     Those of Meta-World end on success, long before any preset's limit.
     """
-    if meta.get("action_noise") or meta.get("pushes") or meta.get("expert") == "play":
+    if meta.get("action_noise") or meta.get("pushes") or meta.get("expert") == "play" or has_own_expert(meta):
         return False
     task = TASKS[env]
     return task.suite == "dmw" or meta.get("episode_length", task.max_steps) == task.max_steps

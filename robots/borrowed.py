@@ -21,7 +21,7 @@ from common import action_columns, action_files
 from common.action_columns import Column
 from common.cli import UserError
 from common.data import Dataset, consecutive_groups
-from common.tasks import get_task
+from common.tasks import is_meta_world
 from lamtools.recordings.aligned import Aligned
 from lamtools.recordings.scene import Scene
 from lamtools.recordings.sources import source_file
@@ -49,9 +49,9 @@ def geometry(dataset: Dataset) -> dict[str, Any]:
     """What must be the same for a motion in the frames to mean the same action. None: unknown."""
     shared = {"render": dataset.render, "frame size": dataset.image_size}
     if dataset.render != "video":
-        task = get_task(dataset.meta["env"])
-        robot = "Meta-World" if task.suite == "dmw" else task.name.partition("-")[0]
-        return shared | {"robot": robot, "camera": task.camera}
+        env = dataset.meta["env"]
+        robot = "Meta-World" if is_meta_world(env) else env.partition("-")[0]
+        return shared | {"robot": robot, "camera": " ".join(dataset.meta.get("camera", ["the task's"]))}
     aspect_ratios = [round(width / height, 2) for height, width in dataset.meta.get("source_shapes", [])]
     aspect_ratio = aspect_ratios[0] if len(set(aspect_ratios)) == 1 else None
     fit = None if aspect_ratio == 1 else dataset.meta.get("fit")

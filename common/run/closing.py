@@ -30,6 +30,8 @@ def describe_score(metrics: Any) -> str | None:
             text = f"{title} {score:{style}}"
             if interval := metrics.get(f"{name}_ci95"):
                 text += f" (95% CI {interval[0]:{style}} to {interval[1]:{style}})"
+            if (relative := number(metrics, "normalised_data")) is not None:
+                text += f", {relative:.2f} of the dataset's expert"
             return text
     return None
 

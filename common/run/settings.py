@@ -14,7 +14,7 @@ from common.data import Dataset
 # These arguments change neither the data nor the method, so a run may resume with other values.
 FREE = {"stages", "num_labels", "data_dir", "runs_dir", "clips_dir", "variant", "device", "eval_envs", "compile"}
 FREE |= {"log_every", "checkpoint_minutes", "track", "wandb_project_name", "wandb_entity", "capture_video"}
-FREE |= {"shared_cache_dir", "accept_new_code", "lam_from"}
+FREE |= {"shared_cache_dir", "accept_new_code", "lam_from", "env_module"}
 # The migration of stored settings: a run from before one of these flags had this value, and not today's default.
 BEFORE_THE_FLAG = {"raft_size": 128, "gaussian_idm": False, "gelu_mlp": False}
 

@@ -5,9 +5,9 @@ Importing this package registers a Gymnasium id for each task, such as masklam/c
 
 import gymnasium
 
-from common.tasks import TASKS
+from common.tasks import NAMED_TASKS
 
-for task in TASKS.values():
+for task in NAMED_TASKS.values():
     gymnasium.register(
         f"masklam/{task.name}-v0",
         entry_point="common.sim.pixel_env:PixelEnv",

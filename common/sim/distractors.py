@@ -77,7 +77,7 @@ def load_clips(
     """The clips of a split, square and at the size that is rendered; a process makes and decodes them once.
 
     On the Control Suite a frame covers one skybox face (`FACE_SCALE` times the image size). The face is seen from the
-    inside, so a cropped frame is mirrored to look right, which the authors' squashed ones are not. On Meta-World a
+    inside, so a cropped frame is mirrored to look right, which the authors' squashed ones are not. Elsewhere a
     frame covers the image. Raises UserError if there are fewer clips than asked for, unless `at_most`.
     listed: the names of the split's clips in a user's folder, which may have changed since they were chosen.
     """
@@ -280,17 +280,20 @@ class CameraWalk:
     for a camera 4 m away; they scale with the distance. Angles stay within (pi / 2) s of the task's camera, the
     distance between 1 - 0.5 s and 1 + 1.5 s times the task's, the roll within (pi / 2) s (its velocity: std
     (pi / 300) s, at most (pi / 50) s). The camera never sinks below the agent, or below the task's own camera where
-    that one is lower.
+    that one is lower, unless it `sinks`.
     """
 
-    def __init__(self, rng: np.random.Generator, scale: float, offset: np.ndarray, target: np.ndarray):
+    def __init__(
+        self, rng: np.random.Generator, scale: float, offset: np.ndarray, target: np.ndarray, sinks: bool = False
+    ):
         """`offset` (3,) in m: the task's camera relative to the agent; `target` (3,): the point that it looks at."""
         self._rng, self._target = rng, target
+        self.start = offset
         radius, self._heading, polar = _to_spherical(offset)
         # Angles are kept relative to the task's heading, so that no range crosses the jump of atan2 at pi.
         self.low = np.array([radius * (1 - 0.5 * scale), -np.pi / 2 * scale, max(polar - np.pi / 2 * scale, 0.0)])
         self.high = np.array([radius * (1 + 1.5 * scale), np.pi / 2 * scale, polar + np.pi / 2 * scale])
-        self.high[2] = min(self.high[2], max(polar, np.pi / 2))
+        self.high[2] = min(self.high[2], np.pi if sinks else max(polar, np.pi / 2))
         self.max_roll = np.pi / 2 * scale
         self.velocity_std, self.max_velocity = 0.1 * scale * radius / 4, 0.4 * scale * radius / 4
         self.roll_velocity_std, self.max_roll_velocity = np.pi / 300 * scale, np.pi / 50 * scale

@@ -1,4 +1,5 @@
 """Expert policies: the shipped students and the LAOM teachers of the Control Suite, Meta-World's scripted policies.
+On any task, a user's file or random actions may play instead.
 
 Students and teachers act through the same numpy network. It uses only elementwise products and sums in a fixed order,
 no BLAS, so an action is the same to the last bit for one state or a batch, whatever the number of threads or the BLAS
@@ -7,21 +8,24 @@ build.
 
 from __future__ import annotations
 
+import copy
 import functools
+import sys
 import warnings
 import zipfile
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 
 import numpy as np
 from safetensors.numpy import load_file
 
 from common.cli import UserError, refuse_pointer
+from common.installation import import_file
+from common.sim.base import DistractingEnv
 from common.sim.rendering import import_simulator
-from common.tasks import get_task
+from common.tasks import TASKS
 
-ExpertName = Literal["student", "laom", "scripted", "play"]
 Expert = Callable[[np.ndarray], np.ndarray]
 """A deterministic policy: the state of `common.sim.envs.make_env`, float32 (S,) or (B, S), to the action, float32
 (A,) or (B, A). Those of the Control Suite are not clipped."""
@@ -49,16 +53,55 @@ LAOM_FILES = {  # below LAOM_URL, with their sha256
 CHUNK_ELEMENTS = 2**17  # products are formed for a few states at a time, so that they stay in the processor's cache
 
 
-def load_expert(env: str, name: ExpertName, expert_dir: Path | None = None) -> Expert:
+def expert_for(env: DistractingEnv, name: str, expert_dir: Path | None = None) -> Expert:
+    """The expert that --expert names. One with a method `reset` takes the seed of each episode there."""
+    if name == "random":
+        return RandomActions(env)
+    return OwnExpert(Path(name), env) if name.endswith(".py") else load_expert(env.task.name, name, expert_dir)
+
+
+class RandomActions:
+    def __init__(self, env: DistractingEnv) -> None:
+        self.space = copy.deepcopy(env.action_space)
+        self.reset = self.space.seed
+
+    def __call__(self, state: np.ndarray) -> np.ndarray:
+        return self.space.sample()
+
+
+class OwnExpert:
+    """The function `act` of a user's file, which takes the environment's own states and gives its own actions."""
+
+    def __init__(self, path: Path, env: DistractingEnv) -> None:
+        self.path, self.env = path, env
+        sys.path.append(str(path.absolute().parent))  # for the modules beside it
+        self.module = import_file(path)
+        if not callable(getattr(self.module, "act", None)):
+            raise UserError(f"--expert {path} has no function act(state) that returns the action")
+        self.reset = getattr(self.module, "reset", lambda seed: None)
+
+    def __call__(self, state: np.ndarray) -> np.ndarray:
+        returned, (low, high) = self.module.act(self.env.state), self.env.action_range
+        try:
+            action = np.asarray_chkfinite(returned, np.float32).reshape(low.shape)
+        except (TypeError, ValueError, RuntimeError):
+            shown = " ".join(repr(returned).split())[:100]
+            raise UserError(f"--expert {self.path}: act must return {len(low)} finite numbers, not {shown}") from None
+        return ((2 * action - high - low) / (high - low)).astype(np.float32) if self.env.is_scaled else action.copy()
+
+
+def load_expert(env: str, name: str, expert_dir: Path | None = None) -> Expert:
     """The expert policy of a task. UserError if it has none of that name, or its file is missing.
 
     student: this project's small networks, `<env>.safetensors` in `experts/`. laom: the published policies that
     collected the paper's data, downloaded once to the user's cache. Both are read from `expert_dir` if it is given.
     scripted: Meta-World's own, which come with its package. play: no task, but random motions of its robot.
     """
-    names = ("scripted", "play") if get_task(env).suite == "dmw" else ("student", "laom")
+    names = () if env not in TASKS else ("scripted", "play") if TASKS[env].suite == "dmw" else ("student", "laom")
     if name not in names:
-        raise UserError(f"{env} has no {name} expert; choose --expert {' or '.join(names)}")
+        raise UserError(
+            f"{env} has no {name or 'built-in'} expert; choose --expert {' or '.join([*names, 'random', 'FILE.py'])}"
+        )
     if name == "play":
         return RandomPlay()
     if name == "scripted":

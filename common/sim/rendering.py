@@ -30,7 +30,7 @@ Quality = Literal["full", "smooth", "fast", "draft"]
 Backdrop = tuple[bytes, np.ndarray, np.ndarray]  # of what stands still: its poses, pixels and depth
 FLOOR_CELL = 4.0  # m; size of the floor's polygons in masks and in the fast quality
 COARSE_SHAPES = (16, 8)  # slices and stacks of spheres, capsules and cylinders in the fast quality
-MAX_GEOMS = 1000  # geometric objects that a scene holds
+SPARE_GEOMS = 1000  # that a scene holds beside the model's geoms and sites, as for tendons
 MASK = "mask"  # the name of the model whose segments are drawn, not its colours
 MESA_DRIVERS = ("dri/swrast_dri.so", "libgallium*.so", "libOSMesa.so.*")
 SOFTWARE = ("llvmpipe", "softpipe", "swrast", "software")  # in the names of renderers that use no GPU
@@ -112,7 +112,7 @@ class Offscreen:
         self,
         models: dict[str, mujoco.MjModel],
         data: mujoco.MjData,
-        camera: int,
+        view: mujoco.MjvCamera,
         *,
         size: int,
         quality: Quality,
@@ -130,8 +130,7 @@ class Offscreen:
         self._size = size
         sizes = {name: 2 * size if quality == "smooth" and name != MASK else size for name in models}
         self._pixels = {name: np.empty((side, side, 3), np.uint8) for name, side in sizes.items()}
-        self._view = mujoco.MjvCamera()
-        self._view.type, self._view.fixedcamid = mujoco.mjtCamera.mjCAMERA_FIXED, camera
+        self._view = view
         self._visual_option = mujoco.MjvOption()
         backend = opengl_backend()
         try:
@@ -162,7 +161,7 @@ class Offscreen:
         return mujoco.MjrContext(model, mujoco.mjtFontScale.mjFONTSCALE_150)
 
     def _make_scene(self, model: mujoco.MjModel, masks: bool) -> mujoco.MjvScene:
-        scene = mujoco.MjvScene(model, MAX_GEOMS)
+        scene = mujoco.MjvScene(model, model.ngeom + model.nsite + SPARE_GEOMS)
         if self._fast:
             scene.flags[mujoco.mjtRndFlag.mjRND_SHADOW] = 0
             scene.flags[mujoco.mjtRndFlag.mjRND_REFLECTION] = 0
@@ -170,6 +169,13 @@ class Offscreen:
             scene.flags[mujoco.mjtRndFlag.mjRND_SEGMENT] = 1
             scene.flags[mujoco.mjtRndFlag.mjRND_IDCOLOR] = 1
         return scene
+
+    def update_terrain(self) -> None:
+        """Takes over the height fields, which a reset may have changed."""
+        self.gl.make_current()
+        for name, model in self.models.items():
+            for number in range(model.nhfield):
+                mujoco.mjr_uploadHField(model, self.contexts[name], number)
 
     def draw(self, name: str) -> np.ndarray:
         """A model in the present state: uint8 (H, W, 3) with the lowest row first, overwritten by the next call."""
@@ -222,7 +228,7 @@ class Offscreen:
     def draw_segments(self) -> tuple[np.ndarray, list[tuple[int, int]]]:
         """The segment of each pixel, int (H, W) with the lowest row first; and of each segment the object's (mjtObj,
         id), (-1, -1) for nothing."""
-        segments = self.draw(MASK)[..., :2].view("<u2")[..., 0].astype(int)  # below MAX_GEOMS, blue is always 0
+        segments = self.draw(MASK)[..., :2].view("<u2")[..., 0].astype(int)  # blue is 0 below 65,536 geoms
         scene = self.scenes[MASK]
         objects = [(-1, -1)] * (scene.ngeom + 1)
         for geom in scene.geoms[: scene.ngeom]:

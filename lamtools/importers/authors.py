@@ -141,7 +141,9 @@ def import_published(args: Authors, folder: Path, settings: dict[str, Any], shar
             raise UserError(f"{source} has no {subset}/{split}-*.parquet")
         refuse_pointer(files[0].removeprefix("file://"))
         with fsspec.open(files[0]) as file:
-            rows = pq.ParquetFile(file).metadata.num_rows  # the others have as many
+            table = pq.ParquetFile(file)
+            rows = table.metadata.num_rows  # the others have as many
+            action_dim = len(table.read_row_group(0, ["action"])["action"][0])
         size = rows * len(columns) * task.image_size**2 * (3 + 2 / 8)  # bytes of colours and two masks
         parts = math.ceil(size / shard_bytes)
         files = files[: math.ceil(most / rows)] if most else files
@@ -157,7 +159,7 @@ def import_published(args: Authors, folder: Path, settings: dict[str, Any], shar
 
     # What make_dataset.py keeps too, so that rollouts look as the data do: in front of all clips, squashed.
     settings |= asdict(DistractorConfig(num_videos=0, fit="squash")) | {"camera_scale": None, "color_scale": None}
-    settings |= {"env": task.name, "image_size": task.image_size, "action_dim": task.action_dim}
+    settings |= {"env": task.name, "image_size": task.image_size, "action_dim": action_dim}
     write_json(folder / "meta.json", settings | {"episode_length": task.max_steps, "quality": "full"})
     write_json(folder / "sam.json", {"source": f"{source}/{subset}", "columns": columns})
     os.environ["HF_HUB_DISABLE_PROGRESS_BARS"] = "1"  # each process would draw its own

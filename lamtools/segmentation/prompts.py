@@ -88,7 +88,7 @@ def default_boxes(dataset: Dataset, renders: list[str]) -> np.ndarray:
     """The prompt (K, 4) for all episodes of a dataset that has masks of its own."""
     boxes = [usual_box(dataset, renders)]
     task = dataset.meta.get("env", dataset.env)
-    if is_meta_world(task) and renders != ["video"]:
+    if is_meta_world(task) and renders != ["video"] and not {"camera", "agent"} & {*dataset.meta}:
         try:
             boxes += robot_part_boxes(task, dataset.image_size)
         except (ImportError, UserError) as error:

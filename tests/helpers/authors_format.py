@@ -31,7 +31,7 @@ def episode_rows(name: str, rng: np.random.Generator, succeeds: bool) -> list[di
         mask = 255 * np.unpackbits(episode["video/mask"][t]).reshape(frame.shape[:2])
         is_last = t == EPISODE_ROWS - 1
         row = {"observation": image(frame), "mask": image(mask), "reward": rng.random() if t else 0.0}
-        row |= {"state": rng.normal(size=5), "action": rng.normal(size=task.action_dim)}
+        row |= {"state": rng.normal(size=5), "action": rng.normal(size=4 if task.suite == "dmw" else 6)}
         row |= {"terminated": is_last and succeeds, "truncated": is_last and not succeeds}
         if task.suite == "dmw":
             row |= {"observation": image(frame * (mask[..., None] > 0)), "observation_distracted": image(frame)}

@@ -18,6 +18,7 @@ from torchvision.models.optical_flow import raft_large
 from common.tasks import TASKS
 
 ENVS = {"dcs": "cheetah-run", "dmw": "push"}
+ACTION_DIMS = {"dcs": 6, "dmw": 4}
 
 
 class Peak(TorchDispatchMode):
@@ -52,13 +53,13 @@ def tensor_gib(script, suite):
         FakeTensorMode(allow_non_fake_inputs=True),
         Peak() as peak,
     ):
-        model = module.LatentActionModel(args, task.image_size, task.action_dim)
+        model = module.LatentActionModel(args, task.image_size, ACTION_DIMS[suite])
         if script == "laof":
             model.raft = (raft_large().eval().requires_grad_(False),)
         batch = {
             "frames": torch.zeros(*window, task.image_size, task.image_size, 3, dtype=torch.uint8),
             "masks": torch.zeros(*window, task.image_size**2 // 8, dtype=torch.uint8),
-            "action": torch.zeros(args.batch_size, task.action_dim),
+            "action": torch.zeros(args.batch_size, ACTION_DIMS[suite]),
         }
         with torch.autocast("cpu"):
             if script == "laof":
