@@ -16,7 +16,7 @@ from torch import Tensor, nn
 from tqdm import tqdm
 
 from common.cli import UserError, in_worker, watching_workers, without_main
-from common.data import NO_LABELS, Batch, Dataset, ordered
+from common.data import HISTORY, NO_LABELS, Batch, Dataset, ordered
 from common.device import at_most_threads, autocast, on_cpu, without_cudnn_search
 from common.masks import unpack_masks
 from common.system import call_in_worker, cpu_count
@@ -31,7 +31,6 @@ ROUNDING = 1e-6  # of z in float32, relative to its size; the shipped runs vary 
 COLLAPSED = 1e-4  # standard deviation of z, relative to its size
 CALIBRATION_BATCHES, CALIBRATION_BATCH_SIZE = 4, 128
 VIDEO_EPISODES = 4
-HISTORY = 3  # frames that a policy sees, unless it has a `history`
 MIN_VARIANCE = 1e-10  # of actions in [-1, 1]; less is rounding
 
 
@@ -133,11 +132,11 @@ def action_variance(train_set: Dataset) -> float:
     return train_set.rows["action"][train_set.labelled_transitions].var(0, dtype=np.float64).mean()
 
 
-def without_future(batch: Batch) -> Batch:
+def without_future(batch: Batch, history: int = HISTORY) -> Batch:
     """The batch with the frame and masks of time t in place of all later ones."""
     windows = {name: batch[name].clone() for name in ("frames", "masks", "agent", "cached") if name in batch}
     for window in windows.values():
-        window[:, 3:] = window[:, 2:3].clone()
+        window[:, history:] = window[:, history - 1 : history].clone()
     return batch | windows
 
 
@@ -225,7 +224,7 @@ def probe(
     if "action" in train_set.rows:
         found |= linear_probe(narrowed)
         if is_final:
-            blind = linear_probe(lambda batch: encode(without_future(batch)))
+            blind = linear_probe(lambda batch: encode(without_future(batch, train_set.history)))
             found["nmse_without_future"] = blind["nmse"]
             if blind["nmse"] is None:
                 found |= not_measured("nmse_without_future", blind["nmse_reason"])

@@ -65,10 +65,11 @@ def test_no_other_frame_stands_in_for_one_that_does_not_exist(data_dir):
 
 @pytest.mark.parametrize("workers", [0, pytest.param(1, marks=pytest.mark.slow)])
 def test_a_shuffling_data_loader_gives_every_transition_with_its_own_arrays(data_dir, workers):
-    dataset = Dataset(data_dir, "planted", "train", fields=ITEM_FIELDS, max_offset=4)
+    fields = [name for name in ITEM_FIELDS if name not in ("state", "reward")]
+    dataset = Dataset(data_dir, "planted", "train", fields=fields, max_offset=4)
     loader = DataLoader(dataset, 32, True, num_workers=workers, multiprocessing_context="spawn" if workers else None)
     batches = list(loader)
-    items = {name: torch.cat([batch[name] for batch in batches]).numpy() for name in ITEM_FIELDS}
+    items = {name: torch.cat([batch[name] for batch in batches]).numpy() for name in fields}
     t = 26 * items["episode"] + items["frame"]
     assert sorted(t) == dataset.transitions.tolist() != t.tolist()
     assert set(items["k"]) == {1, 2, 3, 4} and (items["frame"] + items["k"] <= 25).all()
@@ -77,6 +78,17 @@ def test_a_shuffling_data_loader_gives_every_transition_with_its_own_arrays(data
     masks = np.unpackbits(dataset.load("video/mask")).reshape(-1, 32, 32).astype(bool)
     np.testing.assert_array_equal(items["masks"][:, [2, 3, 6]], masks[shown], strict=True)
     np.testing.assert_array_equal(items["action"], dataset.load("action")[t])
+
+
+@pytest.mark.parametrize("history", [1, 6])
+def test_both_stacks_have_the_length_of_the_history(data_dir, history):
+    dataset = Dataset(data_dir, "planted", "train", fields=["masks", "k", "frame"], history=history, max_offset=4)
+    frames = dataset.load("video/observation")
+    for item in (dataset[25 + frame] for frame in (0, 3, 10, 24)):  # of the second episode
+        t, later = item["frame"].item(), (item["frame"] + item["k"]).item()
+        shown = [*range(t + 1 - history, t + 2), *range(later + 1 - history, later + 1)]
+        np.testing.assert_array_equal(item["frames"], frames[26 + np.maximum(shown, 0)])
+        assert item["masks"].shape == (2 * history + 1, 32, 32)
 
 
 def test_collating_copies_only_what_a_user_has_changed(data_dir):
@@ -166,6 +178,8 @@ def test_a_union_of_masks(data_dir, tmp_path):
         ({"fields": ["actions"]}, "an item has no 'actions'"),
         ({"fields": ["masks"], "mask_source": "object"}, "has no object masks"),
         ({"mask_source": "sam"}, r"has no sam masks; .*make_masks.py --env planted --data-dir .* --distill"),
+        ({"fields": ["state"]}, "has no state"),
+        ({"history": 0}, "history 0: must be"),
         ({"max_offset": 2.5}, "must be a whole number"),
     ],
 )
