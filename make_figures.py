@@ -4,7 +4,8 @@
     python make_figures.py --rows LAPO MaskLAM mine=Ours    # chooses, orders and renames the rows
     python make_figures.py --compare runs/{lapo,masklam}/cheetah-run/quick/seed*
 
-Runs with different code, settings, data or masks are never averaged. Those with --quick go to figures/quick.
+Runs with different code, settings, data or masks are never averaged, unless --join accepts the other code.
+Those with --quick go to figures/quick.
 """
 
 from __future__ import annotations
@@ -44,6 +45,8 @@ class Args:
     """folder to write to"""
     rows: list[str] = field(default_factory=list)
     """the rows to show, in this order, as index.md names them; ROW=NAME renames one; none: all"""
+    join: list[str] = field(default_factory=list)
+    """methods whose runs are averaged although their code differs, as after a harmless edit; the caption says so"""
     env: list[str] = field(default_factory=list)
     """the tasks to show; none: all, with UMAP and Eigen-CAM of cheetah-run and push"""
     record: bool = False
@@ -177,7 +180,7 @@ def add_model_figures(page: Page, runs: pd.DataFrame, args: Args) -> None:
 def rows_of(lines: list[Line], args: Args) -> tuple[pd.DataFrame, str, list[str]]:
     """The chosen rows, their caption, and what sets the runs apart from our record."""
     record = recorded(PRESETS, [line["env"] for line in lines]) if args.record else []
-    runs, caption = name_rows(lines, record)
+    runs, caption = name_rows(lines, record, args.join)
     return choose_rows(runs, args.rows) if args.rows else runs, caption, differences_from_record(lines, record)
 
 
@@ -219,7 +222,7 @@ def main(args: Args) -> None:
     full = [line for line in lines if preset_of(line) != "quick"]
     if full:
         write_page(args.out / ("laptop" if args.laptop else ""), full, args)
-    if len(full) < len(lines) and not (full and args.rows):  # --rows names the rows of one page
+    if len(full) < len(lines) and not (full and (args.rows or args.join)):  # these name the rows of one page
         write_page(args.out / "quick", [line for line in lines if preset_of(line) == "quick"], args)
 
 

@@ -5,14 +5,18 @@ from __future__ import annotations
 import contextlib
 import errno
 import getpass
+import glob
 import json
 import multiprocessing
 import operator
 import os
+import re
 import secrets
 import shutil
+import socket
 import threading
 import time
+import zlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
@@ -23,11 +27,14 @@ from unittest import mock
 
 import h5py
 import numpy as np
+import psutil
 from tqdm import tqdm
 
+from common.digests import store_digests
 from common.system import end_with_parent
 
-ABANDONED = 3600  # seconds after which a temporary file is one that a killed process left
+ABANDONED = 3600  # seconds after which a temporary file is one that a killed process left, also on another machine
+HOST = f"{zlib.crc32(os.fsencode(socket.gethostname())):08x}"  # in the names of this machine's temporary files
 LONGEST_SETTING = 300  # characters of a value that a refusal shows
 MAX_JSON_DEPTH = 100
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
@@ -94,15 +101,21 @@ def writing(path: Path, flag: str | None = None) -> Iterator[None]:
         raise
 
 
+def remove_leftovers(path: Path) -> None:
+    """Removes the temporary files of a path that killed processes have left."""
+    for left in path.parent.glob(f".*.{glob.escape(path.name)}"):
+        writer = re.match(rf"\.{HOST}-(\d+)-", left.name)
+        with contextlib.suppress(FileNotFoundError):  # another process may remove it too
+            if (writer and not psutil.pid_exists(int(writer[1]))) or time.time() - left.stat().st_mtime > ABANDONED:
+                left.unlink()
+
+
 @contextlib.contextmanager
 def atomic_path(path: Path) -> Iterator[Path]:
     """A path to write to, which is renamed to `path` when the block ends well: no half-written file has its name."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    for left in path.parent.glob(f".*.{path.name}"):
-        with contextlib.suppress(FileNotFoundError):  # another process may remove it too
-            if time.time() - left.stat().st_mtime > ABANDONED:
-                left.unlink()
-    temporary = path.with_name(f".{secrets.token_hex(4)}.{path.name}")
+    remove_leftovers(path)
+    temporary = path.with_name(f".{HOST}-{os.getpid()}-{secrets.token_hex(4)}.{path.name}")
     with writing(path):
         temporary.touch()  # a library might not say why it cannot
     try:
@@ -167,6 +180,7 @@ def write_arrays(path: Path, arrays: dict[str, np.ndarray]) -> None:
     with atomic_path(path) as temporary, open_hdf5(temporary, "w") as file:
         for name, array in arrays.items():
             file.create_dataset(name, data=array)
+        store_digests(file)
 
 
 def describe_changes(old: dict[str, Any], new: dict[str, Any]) -> str:

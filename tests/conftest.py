@@ -58,6 +58,12 @@ def return_memory():
 
 
 @pytest.fixture(scope="session", autouse=True)
+def own_user_cache(tmp_path_factory):
+    with mock.patch.dict(os.environ, MASKLAM_CACHE=str(tmp_path_factory.mktemp("user-cache"))):
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
 def as_if_committed():
     """Stored runs must open with a script that is being edited: that is when their tests matter."""
     with mock.patch("common.run.code.has_local_edits", return_value=False):

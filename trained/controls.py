@@ -20,13 +20,14 @@ from sklearn.pipeline import make_pipeline
 from torch import Tensor
 
 from common.arguments import parse_flags
-from common.cli import UserError, write_json
+from common.cli import UserError, read_json, write_json
 from common.data import Batch, Dataset, normalise
 from common.device import get_device
 from common.evaluation import PAPER_LATENT_DIM, outputs
 from common.masks import resize, unpack_masks
 from common.motion import gradient_products, lucas_kanade
-from common.run import format_metrics, origin, without_nan
+from common.run import format_metrics, inputs, origin, without_nan
+from common.run.code import code_digest
 from trained import probe_data, probes
 
 FIELDS = ["frames", "masks"]
@@ -134,11 +135,13 @@ def fit_encoder(
 def main(args: Args, branch_count: int = 2000) -> None:
     name = f"{args.features}_masks={args.mask_source}_probe-size={args.probe_size}_seed={args.seed}.json"
     path = args.runs_dir / "controls" / args.env / name
-    if path.exists():
-        print(f"{path} is finished")
-        return
     device = get_device(args.device)
     splits = [Dataset(args.data_dir, args.env, split, mask_source=args.mask_source) for split in ("train", "test")]
+    digests = inputs.data_digests(splits[0]) | {"code": code_digest(Path(__file__))}
+    if path.exists():
+        inputs.require_same(read_json(path), digests, path, "Take another --runs-dir, or delete it.")
+        print(f"{path} is finished")
+        return
     dataset, render = args.data_dir / args.env, splits[0].render
     if render == "video":
         raise UserError(f"{dataset} holds recordings, and the branches need a simulator")
@@ -159,7 +162,7 @@ def main(args: Args, branch_count: int = 2000) -> None:
 
     metrics = probes.dataset_probes(encode, FIELDS, device, splits, 10 * args.probe_size)
     metrics = without_nan(metrics | probes.counterfactual_probes(encode, FIELDS, device, branched, offset))
-    settings = {"row": args.features, "env": args.env, "seed": args.seed}
+    settings = {"row": args.features, "env": args.env, "seed": args.seed, "digests": digests}
     write_json(path, settings | origin(Path(__file__), device) | metrics)
     print(f"{path}: {format_metrics(metrics)}")
 

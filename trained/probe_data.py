@@ -18,12 +18,14 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
+import psutil
 import torch
 from tqdm import tqdm
 
 from common.advice import mask_kind
-from common.cli import UserError, read_json, write_arrays, write_json
+from common.cli import UserError, read_json, require_room, write_arrays, write_json
 from common.data import Dataset, stored_name
+from common.run import inputs
 from common.tasks import is_meta_world
 from lamtools.segmentation import labelling, prompts
 from lamtools.segmentation.student import load_student
@@ -95,10 +97,12 @@ class Kind(NamedTuple):
     play: Callable[[Any, np.random.Generator], Iterator[Rows]]
     train_clips: str  # the split whose backgrounds the probe is fitted on
     seed: int
+    frames: int  # of an episode
+    flag: str  # that sets their number
 
 
-BRANCHES = Kind("branches", play_branches, "test", 0xB4A2)
-PAPER_EPISODES = Kind("excerpts", play_excerpts, "train", 0xE915)
+BRANCHES = Kind("branches", play_branches, "test", 0xB4A2, NOW + 1 + SPAN, "--branches")
+PAPER_EPISODES = Kind("excerpts", play_excerpts, "train", 0xE915, EXCERPT_FRAMES, "--paper-episodes")
 
 
 def write_shard(path: Path, played: Iterator[Rows]) -> None:
@@ -107,6 +111,15 @@ def write_shard(path: Path, played: Iterator[Rows]) -> None:
     episodes = list(played)
     starts = np.cumsum([0, *map(len, episodes)])
     write_arrays(path, stack_rows([row for rows in episodes for row in rows]) | {"episode_start": starts})
+
+
+def check_size(kind: Kind, parent: Path, shards: int, per_shard: int, image_size: int) -> None:
+    """UserError unless so many shards fit on the disk, and each in the memory, where its frames lie twice."""
+    shard_bytes = per_shard * kind.frames * image_size**2 * (3 + 2 / 8)  # colors, and up to two packed masks
+    require_room(parent, shards * shard_bytes, f"lower {kind.flag}, or make room")
+    if 2 * shard_bytes > (memory := psutil.virtual_memory().total):
+        needed = f"{2 * shard_bytes / 1e9:,.1f} GB of memory, and this machine has {memory / 1e9:,.1f}"
+        raise UserError(f"So many {kind.name} need {needed}; lower {kind.flag}")
 
 
 def render_shards(
@@ -130,6 +143,7 @@ def render_shards(
         folder = parent / f"{meta['env']}-{kind.name}-{digest.hexdigest()[:8]}"
         paths = [folder / split / f"{number:05d}.h5" for split in SHARDS for number in range(SHARDS[split])]
         if missing := [path for path in paths if not path.exists()]:
+            check_size(kind, parent, len(missing), per_shard, meta["image_size"])
             print(f"{folder}: rendering {len(missing) * per_shard:,} {kind.name}, once for all runs", flush=True)
             write_json(folder / "meta.json", settings)
             random.shuffle(missing)  # so that probes which start together share the work
@@ -182,6 +196,9 @@ def find_segmenter(meta: dict[str, Any], dataset: Path, render: str, name: str, 
     segmenter = dataset / f"{stored}.{render}.pt"
     if mask_kind(recipe) == "distilled" and (not segmenter.exists() or read_json(dataset / f"{stored}.json") != recipe):
         raise UserError(f"{segmenter}, which made the {name} masks, is missing or was replaced; {remedy}")
+    if run:
+        digests = inputs.file_digests({f"{name} segmenter": segmenter})
+        inputs.require_same(read_json(run / "result.json"), digests, run, f"{remedy}.")
     return segmenter
 
 

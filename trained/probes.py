@@ -17,18 +17,17 @@ from common.cli import UserError
 from common.data import NO_LABELS, Batch, Dataset, open_split
 from lamtools.recordings.ridge import ridge_errors
 from trained.loading import dataset_meta
+from trained.own_data import require_own_data
 from trained.probe_data import NOW, PROBED_STEPS, SPAN
 
 Encode = Callable[[Batch], Tensor]
 
 
 def open_dataset(run: Path, run_args: Any, fields: list[str]) -> list[Dataset]:
-    """Both splits as the run had them. UserError if files are missing, or its masks were made anew in another way."""
-    meta = dataset_meta(run)
-    splits = [open_split(run_args, split, fields, meta["shards"][split]) for split in ("train", "test")]
-    for name, recipe in splits[0].meta.items():
-        if name.endswith(" masks") and recipe != meta.get(name, recipe):
-            raise UserError(f"{splits[0].folder.parent} has other {name} than {run}")
+    """Both splits as the run had them. UserError if files are missing, or are not the run's."""
+    shards = dataset_meta(run)["shards"]
+    splits = [open_split(run_args, split, fields, shards[split]) for split in ("train", "test")]
+    require_own_data(run, splits[0])
     return splits
 
 

@@ -2,35 +2,73 @@
 
 from __future__ import annotations
 
+import contextlib
+import gc
+import sys
 import zipfile
 import zlib
-from collections.abc import Callable
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import torch
-from torch import Tensor
+from torch import Tensor, nn
 
 from common import evaluation
 from common.arguments import PRESETS, expand_home, validate_args
-from common.cli import UserError, keep_settings, read_json, write_json
+from common.cli import UserError
 from common.data import NO_LABELS, Batch, Dataset
 from common.device import choose_device
-from common.installation import SCRIPTS, import_file
+from common.installation import ROOT, SCRIPTS, import_file
 from common.limits import COUNT_OR_ZERO, TRAINING_RANGES, check_name, check_number
 from common.masks import unpack_masks
 from common.run import format_metrics, origin, without_nan
+from common.run.code import code_digest
+from common.run.folder import shorten
+from common.run.inputs import data_digests
 from common.run.settings import difference
 from common.tasks import needs_paper_episodes
 from trained import probes
 from trained.probe_data import BRANCHES, PAPER_EPISODES, Kind, make_splits
+from trained.score_folder import SETTING, ScoreFolder
 
 FLAGS = ("quick", "laptop", "variant", "probe_size", "eval_episodes", "eval_steps", "eval_envs", "clips_dir")
 RECORDED = ("env", "seed", "distractors", "mask_source", "quick", "laptop", "probe_size", "eval_episodes", "eval_steps")
+EVALUATE = (ROOT / "evaluate.py").resolve()
 WITH_LATER_STACK = [0, 1, 2, 3, 1, 2, 3]  # a window of four frames as one of seven, for k = 1
+READERS = ("__getitem__", "__getitems__", "read_items", "batch", "read", "windows")  # what makes a Dataset's items
+
+
+def require_stored_items(dataset: Dataset) -> None:
+    """UserError if a dataset changes its items. Scores come from other splits, composed frames and simulators."""
+    kind = type(dataset)
+    if own := [name for name in READERS if getattr(kind, name, None) is not getattr(Dataset, name)]:
+        raise UserError(
+            f"Scorer cannot apply {kind.__name__}.{own[0]} to the frames that it scores. Give it a plain Dataset, "
+            "and prepare the stored frames for your model in `encode` and `act`."
+        )
+
+
+def program_digest() -> str:
+    """The digest of the user's running program. It is empty in a notebook, and in evaluate.py."""
+    path = Path(getattr(sys.modules["__main__"], "__file__", None) or "").resolve()
+    return code_digest(path) if path.suffix == ".py" and path.is_file() and path != EVALUATE else ""
+
+
+@contextlib.contextmanager
+def evaluation_mode() -> Iterator[None]:
+    """Within it no network of the process is in training mode. A function does not tell which ones it uses."""
+    modules = (each for each in gc.get_objects() if issubclass(type(each), nn.Module))
+    training = [module for module in modules if getattr(module, "training", False)]
+    for module in training:
+        module.training = False
+    try:
+        yield
+    finally:
+        for module in training:
+            module.training = True
 
 
 class Scorer:
@@ -40,6 +78,8 @@ class Scorer:
     dataset: the one that the model trains on. It gives the task, the render, the masks and the form of a batch.
     seed: the model's training seed. The transitions and episodes that score it are the same for all seeds.
     device: where the model's inputs are put.
+    settings: the model's own, such as {"lr": 3e-4}. Scores with different ones get their own folders and rows.
+    overwrite: whether a score replaces another that the folder has. A new NMSE then removes the earlier policies.
     flags: values for `FLAGS`. By default they are those of masklam.py, with the preset that made the dataset.
     """
 
@@ -51,10 +91,15 @@ class Scorer:
         seed: int = 1,
         device: str | torch.device = "cpu",
         runs_dir: str | Path = "runs",
+        settings: Mapping[str, Any] | None = None,
+        overwrite: bool = False,
         **flags: Any,
     ) -> None:
         if unknown := flags.keys() - {*FLAGS}:
-            raise UserError(f"Scorer has no setting {min(unknown)}, only {', '.join(FLAGS)}")
+            raise UserError(
+                f"Scorer has no setting {min(unknown)}, only {', '.join(FLAGS)}; your model's go in settings="
+            )
+        require_stored_items(dataset)
         self.dataset, self.device = dataset, choose_device(str(device))
         self.fields = ["frames", "masks"] if "masks" in dataset.fields else ["frames"]
         data_dir = dataset.folder.parents[1]
@@ -76,43 +121,43 @@ class Scorer:
         if dataset.meta.get("starter"):  # as in the names of our runs
             self.label = "starter" if self.label == "default" else f"starter_{self.label}"
 
-        self.name, self.folder = name, None
+        self.name, self.folder, self.code = name, None, program_digest() if name else ""
         if name is not None:
-            variant = self.args.variant or self.label
-            check_name("name", name)
-            check_name("variant", variant)
-            if "/" in name:
-                raise UserError(f"name {name!r}: it names a single folder, so it cannot have a slash")
-            self.folder = Path(expand_home(runs_dir), name, dataset.env, variant, f"seed{seed}")
-            self.claim(self.folder)
+            self.folder = self.open_folder(name, Path(expand_home(runs_dir)), settings or {}, overwrite)
 
-    def claim(self, folder: Path) -> None:
-        """Records the settings. UserError if the folder is a script's, or has scores of other data or settings."""
-        result = folder / "result.json"
-        if self.name in SCRIPTS or (result.exists() and not read_json(result).get("external")):
-            raise UserError(f"{folder} belongs to the script {self.name}.py; choose another name")
-        if (folder / "args.json").exists() and [*folder.iterdir()] == [folder / "args.json"]:  # nothing was scored
-            (folder / "args.json").unlink()
-        settings = {name: getattr(self.args, name) for name in RECORDED}
-        settings |= {f"data.{name}": value for name, value in self.train_set.meta.items()}
-        keep_settings(folder / "args.json", settings, f"Choose another name or variant, or delete {folder}.")
+    def open_folder(self, name: str, runs_dir: Path, settings: Mapping[str, Any], overwrite: bool) -> ScoreFolder:
+        """The folder of the scores. Without a variant it is named after the flags and the model's settings."""
+        if not isinstance(settings, Mapping):
+            raise UserError(f"settings must be a dict, such as vars(args), not a {type(settings).__name__}")
+        own = {str(key): value for key, value in settings.items() if key != "seed"}
+        parts = [f"{key}={own[key]}".replace("/", "-") for key in sorted(own)]
+        variant = self.args.variant or shorten("_".join([self.label, *parts]))
+        check_name("name", name)
+        check_name("variant", variant)
+        if "/" in name:
+            raise UserError(f"name {name!r}: it names a single folder, so it cannot have a slash")
+        stored = {key: getattr(self.args, key) for key in RECORDED}
+        args = stored | {"variant": self.args.variant, "data_dir": self.args.data_dir}
+        stored |= {SETTING + key: value for key, value in own.items()}
+        stored |= {f"data.{key}": value for key, value in self.train_set.meta.items()}
+        header = {"script": name, "difference": self.label, "args": args, "digests": data_digests(self.train_set)}
+        return ScoreFolder(
+            runs_dir / name / self.dataset.env / variant / f"seed{self.args.seed}", header, stored, overwrite
+        )
 
     def record(self, key: str, stage: str, metrics: dict[str, Any]) -> dict[str, Any]:
-        """Prints metrics, and puts them under a key of result.json, in place of any earlier ones."""
+        """Prints metrics, and records them under a key of result.json."""
         metrics = without_nan(metrics)
         print(f"{key}: {format_metrics(metrics)}", flush=True)
         if self.folder:
-            path = self.folder / "result.json"
-            args = {name: getattr(self.args, name) for name in (*RECORDED, "variant", "data_dir")}
-            result = read_json(path) if path.exists() else {"stages": {}}
-            result |= {"script": self.name, "external": True, "difference": self.label, "args": args, key: metrics}
-            result["stages"][stage] = origin(Path(__file__), self.device)
-            write_json(path, result)
+            self.folder.record(key, stage, metrics, origin(Path(__file__), self.device) | {"code": self.code})
         return metrics
 
-    def own_random_state(self) -> AbstractContextManager[None]:
-        """Scoring seeds torch. The caller may train on afterwards, and must not draw the same numbers again."""
-        return torch.random.fork_rng([self.device] if self.device.type == "cuda" else [])
+    @contextlib.contextmanager
+    def scoring(self) -> Iterator[None]:
+        """Scoring seeds torch and needs evaluation mode. The caller may train on afterwards, so both are restored."""
+        with torch.random.fork_rng([self.device] if self.device.type == "cuda" else []), evaluation_mode():
+            yield
 
     def rendered(self, kind: Kind, count: int) -> list[Dataset]:
         """The splits of a probe that renders its own data; none if it is skipped, or the dataset holds recordings."""
@@ -143,7 +188,7 @@ class Scorer:
                 raise UserError(f"encode must return the shape ({len(stored['k'])}, d_z), not {tuple(z.shape)}")
             return z
 
-        with self.own_random_state():
+        with self.scoring():
             branched = self.rendered(BRANCHES, branches)
             splits = self.train_set, self.test_set
             metrics = evaluation.probe(encode_stored, *splits, self.fields, self.device, most=10 * self.args.probe_size)
@@ -196,7 +241,7 @@ class Scorer:
             return actions.clamp(-1, 1)
 
         checked.history = int(history)  # type: ignore[attr-defined]
-        with self.own_random_state():
+        with self.scoring():
             torch.manual_seed(evaluation.SEED)  # for a policy that samples its actions
             metrics = evaluation.rollout(checked, self.test_set, self.args, self.device, reset=reset)
         return self.record(f"policy-{num_labels}", f"policy-{num_labels}", metrics)

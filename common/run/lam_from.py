@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from common.cli import UserError, atomic_path, describe_changes, read_json, write_json
-from common.run import outputs
+from common.run import inputs, outputs
 from common.run.code import changed_files
 from common.run.metrics import append_line, read_metrics
 from common.run.settings import FREE, stored_values
@@ -18,7 +18,17 @@ LATER = ("policy", "decoder", "region", "relabelled")
 LATER_FLAGS = ("decoder_updates", "decoder_lr", "decoder_clip", "eval_episodes", "eval_steps")  # and each policy_*
 LATER_CODE = ["ActionDecoder", "policy_and_decoder", "predict_latents", "policy_error", "policy_loss", "decoder_loss"]
 LATER_CODE += ["decode_policy", "HistoryPolicy", "DecodeFirst"]
-ABOUT_THE_RUN = ("script", "difference", "args", "version", "is_copy", "core_minutes", "wandb_id", "no_actions")
+ABOUT_THE_RUN: tuple[str, ...] = (
+    "script",
+    "difference",
+    "args",
+    "version",
+    "is_copy",
+    "core_minutes",
+    "wandb_id",
+    "no_actions",
+)
+ABOUT_THE_RUN += ("digests", "script_folder", "unused_edits")
 FILES = ("lam.pt", "slots*.pt", "slots.png", "actions.png")
 
 
@@ -42,13 +52,16 @@ def check_source(args: Any, script: Path, settings: dict[str, Any], result: dict
     return bool(changed)
 
 
-def take_stage_one(args: Any, script: Path, settings: dict[str, Any], folder: Path) -> dict[str, Any]:
+def take_stage_one(
+    args: Any, script: Path, settings: dict[str, Any], digests: inputs.Digests, folder: Path
+) -> dict[str, Any]:
     """Copies stage 1 from `args.lam_from` into a run's folder. Returns what belongs in its result.json."""
     source = args.lam_from
     result = read_json(source / "result.json") if (source / "result.json").exists() else {}
     if "trained" not in result or not (source / "lam.pt").exists():
         raise UserError(f"--lam-from {source} is no run with a finished latent action model")
     accepted = {"accepted_new_code": True} if check_source(args, script, settings, result) else {}
+    inputs.require_same(result, digests, f"--lam-from {source}", "Leave out --lam-from, or go back to them.")
 
     for line in read_metrics(source):
         if not line["stage"].startswith(LATER):

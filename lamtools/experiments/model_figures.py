@@ -20,6 +20,7 @@ from common.cli import UserError
 from common.data import Dataset, open_split, ordered
 from common.run import get_device
 from trained.loading import load_run
+from trained.own_data import require_own_data
 
 Picture = Callable[[str], Path]  # adds a figure of this name to a page, and returns its path
 
@@ -32,6 +33,7 @@ def models(runs: pd.DataFrame, data_dir: Path | None) -> Iterator[tuple[str, Any
             module, args, model, _ = load_run(folder, "cpu")
             args.data_dir = data_dir or args.data_dir
             test_set = open_split(args, "test", module.FIELDS)
+            require_own_data(folder, test_set)
         except (UserError, OSError) as error:
             print(f"no pictures of {folder}: {error}")
             continue

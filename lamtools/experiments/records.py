@@ -10,17 +10,16 @@ from pathlib import Path
 from typing import Any
 
 from common.cli import UserError, atomic_path, describe_changes, read_json
-from common.installation import ROOT, SCRIPTS
+from common.installation import SCRIPTS
 from common.run import read_metrics
-from common.run.code import WITH_NETWORKS, changed_files, code_of, flags_of, parse
-from trained.loading import output_folder
+from common.run.code import changed_files, code_of, flag_names
+from trained.loading import candidates, output_folder
 
 Line = dict[str, Any]
 RESULTS = Path(__file__).with_name("results")
 ORIGIN = ("command", "commit", "machine", "torch")
 MEASURED = re.compile(r"(policy|idm|decoder|relabelled)-\d+.*|(un)?trained.*|(untrained_)?slots|slot_overlap|dead")
 EVALUATIONS = {"probes": "probes*.json", "rollouts": "policy-*.json"}
-CODE_BY_SOURCE: dict[bytes, str] = {}  # most runs have the same files
 
 
 def without_folders(values: Line) -> Line:
@@ -39,9 +38,7 @@ def code_hash(folder: Path) -> str:
     """A hash of what a run's saved code does, apart from its comments and the declarations of its flags."""
     digest = hashlib.sha256()
     for path in sorted(folder.rglob("*.py")):
-        if (source := path.read_bytes()) not in CODE_BY_SOURCE:
-            CODE_BY_SOURCE[source] = code_of(path, flags_of(parse(path)))
-        digest.update(CODE_BY_SOURCE[source].encode())
+        digest.update(code_of(path, flag_names(path)).encode())
     return digest.hexdigest()[:12]
 
 
@@ -62,11 +59,13 @@ def describe(folder: Path) -> Line:
     line["flags"] = changed_flags(result["difference"], args)
     line["args"] = {name: value for name, value in stored.items() if not name.startswith("data.")}
     line |= {"data": data, "masks": masks, "code": code_hash(folder)}
+    if result.get("external"):  # it keeps no copy of its code
+        line["code"] = " ".join(sorted({stage.get("code", "") for stage in stages.values()}))
     line["commits"] = {name: stage.get("commit") for name, stage in stages.items()}
     line["minutes"] = {name: stage.get("minutes") for name, stage in stages.items()}
     line |= {
         name: result[name]
-        for name in ("core_minutes", "converted_from", "external", "accepted_new_code")
+        for name in ("core_minutes", "converted_from", "external", "accepted_new_code", "unused_edits", "digests")
         if name in result
     }
     line |= {"lam_from": True} if "lam_from" in result else {}  # a record holds no paths
@@ -76,25 +75,27 @@ def describe(folder: Path) -> Line:
             line[name] = [without_folders(read_json(path)) for path in paths]
     probed = [step for step in read_metrics(folder) if step["stage"] == "lam" and "nmse" in step]
     line["curve"] = [{"samples": step["step"] * args["batch_size"], "nmse": step["nmse"]} for step in probed]
-    return line | {"folder": str(folder), "is_outdated": is_outdated(folder, result["script"])}
+    return line | {"folder": str(folder), "is_outdated": is_outdated(folder, result)}
 
 
 def describe_control(path: Path) -> Line:
     """The line of a result of trained.controls, which has no folder of its own."""
     result = without_folders(read_json(path))
     line = {"script": result.pop("row"), "env": result.pop("env"), "seed": result.pop("seed"), "variant": ""}
-    line |= {name: result.pop(name) for name in ORIGIN}
+    line |= {name: result.pop(name) for name in ORIGIN} | {"digests": result.pop("digests", {})}
     flags = re.findall(r"--(?:mask-source|probe-size|laptop)(?: [^-]\S*)?", line["command"])
     return line | {"flags": flags, "is_control": True, "trained": result}
 
 
-def is_outdated(folder: Path, script: str) -> bool:
-    """Whether the user's script in the current folder has been edited since this run of it."""
-    path = Path(f"{script}.py")
-    if script in SCRIPTS or not (path.is_file() and (folder / path.name).is_file()):
+def is_outdated(folder: Path, result: dict[str, Any]) -> bool:
+    """Whether a run's code has changed since, by an edit or an update. Of a script that is gone, only ours can have."""
+    name = result["script"]
+    if not (record := folder / f"{name}.py").is_file():
         return False
-    ours = [ROOT / package for package in WITH_NETWORKS]
-    return any(not any(map(file.is_relative_to, ours)) for file in changed_files(path, folder))
+    if name in SCRIPTS and not result.get("is_copy"):
+        return bool(changed_files(SCRIPTS[name], folder))
+    scripts = candidates(folder, result) or [record]
+    return all(changed_files(script, folder) for script in scripts)
 
 
 def run_folders(runs_dir: Path) -> list[Path]:

@@ -7,6 +7,7 @@ Notes in parentheses keep apart the runs that differ in something else, so that 
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -18,6 +19,7 @@ from common.cli import UserError
 from common.tasks import TASKS, has_paper_episodes, is_meta_world
 from lamtools.experiments.paper import DCS, DMW, paper_value, suite_of
 from lamtools.experiments.records import Line, dataset_settings
+from trained.score_folder import SETTING
 
 SCRIPTS = {"LAPO": "lapo.py", "LAOM-Labels": "laom_labels.py", "LAOF": "laof.py", "LAPO-Slots": "lapo_slots.py"}
 SCRIPTS |= {"MaskLAM": "masklam.py", "LinearLAM": "robots.linear_lam", "BC": "baselines.bc", "IDM": "baselines.idm"}
@@ -27,6 +29,7 @@ SWEEPS = ("latent_dim", "occlusion", "mask_dilation")
 ABLATED = (*SWEEPS, "loss_mask", "mask_channel", "input_mask", "max_offset")  # what the paper's experiments vary
 BY_TASK = ("env", "max_offset", "level_frames", "action_gain")  # a preset may set these for each task of a suite
 CLEAN = "--no-distractors"
+EARLIER_CODE, CHANGED_CODE = "earlier code", "code changed during the run"
 
 
 def masks_of(line: Line) -> str:
@@ -80,8 +83,9 @@ def start_row(line: Line) -> dict[str, Any]:
     notes = [line["variant"]] if line["variant"] else []
     notes += [f"{data['backgrounds']} backgrounds"] if data.get("backgrounds", "davis") != "davis" else []
     notes += [f"converted from {line['converted_from']}"] if "converted_from" in line else []
-    notes += ["earlier code"] if line.get("is_outdated") else []
-    notes += ["code changed during the run"] if line.get("accepted_new_code") else []
+    notes += [EARLIER_CODE] if line.get("is_outdated") else []
+    notes += [CHANGED_CODE] if line.get("accepted_new_code") else []
+    notes += [f"does not use the edit of {', '.join(line['unused_edits'])}"] if line.get("unused_edits") else []
     trained = line.get("trained", {})
     return {
         **probes_of(line),
@@ -108,10 +112,10 @@ def groups(runs: list[dict], key: Callable[[dict], Any]) -> list[list[dict]]:
     return list(by_key.values())
 
 
-def note_versions(runs: list[dict], title: str, value: Callable[[Line], Any], key: Callable[[dict], Any]) -> None:
+def note_versions(runs: list[dict], title: str, value: Callable[[dict], Any], key: Callable[[dict], Any]) -> None:
     """Numbers the values within each group of runs. All but the most common one get a note, such as `code 2`."""
     for group in groups(runs, key):
-        values = [json.dumps(value(run["line"]), sort_keys=True) for run in group]
+        values = [json.dumps(value(run), sort_keys=True) for run in group]
         ranking = [each for each, _ in Counter(values).most_common()]
         for run, each in zip(group, values):
             run["notes"] += [f"{title} {1 + ranking.index(each)}"] if each != ranking[0] else []
@@ -130,12 +134,48 @@ def note_defaults(runs: list[dict]) -> None:
     """Notes the stored arguments that differ between runs of one name, whose script must have had other defaults."""
     for group in groups(runs, lambda run: (name_of(run), suite_or_task(run))):
         names = {name for run in group for name in run["line"].get("args", {})} - {"seed", "mask_source"}
-        for name in sorted(name for name in names if not name.endswith("_checkpoint")):
-            known = [run for run in group if name in run["line"].get("args", {})]
+        for name in sorted(name for name in names if name.startswith(SETTING) or not name.endswith("_checkpoint")):
+            # A script's new flag is off by default, but nothing is known of a setting that Scorer was not given.
+            known = [run for run in group if name in run["line"].get("args", {}) or name.startswith(SETTING)]
             for part in groups(known, lambda run: run["env"]) if name in BY_TASK else [known]:
-                values = [run["line"]["args"][name] for run in part]
+                values = [run["line"]["args"].get(name) for run in part]
                 for run, value in zip(part, values) if any(value != values[0] for value in values) else ():
-                    run["notes"].append(f"{name.replace('_', '-')}={value}")
+                    run["notes"].append(f"{name.removeprefix(SETTING).replace('_', '-')}={value}")
+
+
+def join_code(runs: list[dict], method: str) -> str:
+    """Makes the runs of a method count as having the same code. Returns what the caption says, if they have not."""
+    chosen = [run for run in runs if method in (run["method"], run["line"]["script"])]
+    if not chosen:
+        methods = ", ".join(dict.fromkeys(run["method"] for run in runs))
+        raise UserError(f"--join: {method!r} has no runs here; take one of {methods}")
+    for group in groups(chosen, lambda run: run["line"]["variant"]):
+        dropped = (
+            [CHANGED_CODE] if all(run["line"].get("is_outdated") for run in group) else [CHANGED_CODE, EARLIER_CODE]
+        )
+        for run in group:
+            run["notes"] = [note for note in run["notes"] if note not in dropped]
+    versions = {(run["line"].get("code"), run["line"].get("accepted_new_code")) for run in chosen}
+    is_mixed = len(versions) > 1 or any(is_changed for _, is_changed in versions)
+    for run in chosen:
+        run["line"] = run["line"] | {"code": "joined"}
+    return f"{method} joins runs of different code" if is_mixed else ""
+
+
+def digests_of(line: Line, pattern: str) -> list[str]:
+    return [digest for name, digest in sorted(line.get("digests", {}).items()) if re.fullmatch(pattern, name)]
+
+
+def with_digests(runs: list[dict], pattern: str, settings: Callable[[dict], Any]) -> Callable[[dict], tuple]:
+    """A function from a run to its settings, and to its digests whose names match.
+
+    A run from before digests counts as having the most common ones of those settings.
+    """
+    usual = {}
+    for group in groups(runs, settings):
+        known = Counter(tuple(digests) for run in group if (digests := digests_of(run["line"], pattern)))
+        usual[str(settings(group[0]))] = [*max(known, key=known.__getitem__, default=())]
+    return lambda run: (settings(run), digests_of(run["line"], pattern) or usual[str(settings(run))])
 
 
 def note_differences(runs: list[dict]) -> None:
@@ -147,21 +187,28 @@ def note_differences(runs: list[dict]) -> None:
     def frames(run: dict) -> tuple:
         return run["env"], run["render"], [flag for flag in run["flags"] if flag in ("--quick", "--laptop")]
 
-    def dataset(line: Line) -> tuple:
-        return dataset_settings(line), line["data"].get("clips")
+    def dataset_recipe(run: dict) -> tuple:
+        return frames(run), dataset_settings(run["line"]), run["line"]["data"].get("clips")
 
-    def weights(line: Line) -> dict:
-        return {name: path for name, path in line.get("args", {}).items() if name.endswith("_checkpoint") and path}
+    def weights(run: dict) -> Any:
+        paths = {name: path for name, path in run["line"].get("args", {}).items() if name.endswith("_checkpoint")}
+        return digests_of(run["line"], "--.*") or {name: path for name, path in paths.items() if path}
 
+    controls = [run for run in runs if run["line"].get("is_control")]
+    note_versions(controls, "version", lambda run: run["line"].get("digests"), lambda run: (name_of(run), run["env"]))
     runs = [run for run in runs if not run["line"].get("is_control")]
+    dataset = with_digests(runs, r"\S+ (frames|actions)", dataset_recipe)
+    masks = with_digests(runs, ".* masks", lambda run: (dataset(run), run["masks"], run["line"]["masks"]))
     note_defaults(runs)
-    note_versions(runs, "code", lambda line: line.get("code"), lambda run: (run["method"], run["line"]["variant"]))
-    note_versions(runs, "dataset", dataset, lambda run: (frames(run), run["line"]["data"].get("backgrounds")))
     note_versions(
-        runs, "masks", lambda line: line["masks"], lambda run: (frames(run), run["masks"], dataset(run["line"]))
+        runs, "code", lambda run: run["line"].get("code"), lambda run: (run["method"], run["line"]["variant"])
     )
+    note_versions(runs, "dataset", dataset, lambda run: (frames(run), run["line"]["data"].get("backgrounds")))
+    note_versions(runs, "masks", masks, lambda run: (dataset(run), run["masks"]))
     note_versions(runs, "weights", weights, name_of)
-    note_versions(runs, "run", lambda line: line.get("folder"), lambda run: (name_of(run), run["env"], run["seed"]))
+    note_versions(
+        runs, "run", lambda run: run["line"].get("folder"), lambda run: (name_of(run), run["env"], run["seed"])
+    )
 
 
 def choose_policies(runs: list[dict]) -> None:
@@ -191,13 +238,17 @@ def shared_settings(runs: list[dict]) -> list[str]:
     return shared + [note for note in with_notes[0] if all(note in notes for notes in with_notes)]
 
 
-def name_rows(lines: Sequence[Line], recorded: Sequence[Line] = ()) -> tuple[pd.DataFrame, str]:
+def name_rows(
+    lines: Sequence[Line], recorded: Sequence[Line] = (), join: Sequence[str] = ()
+) -> tuple[pd.DataFrame, str]:
     """A frame of the runs and of recorded ones beside them, and a caption with what they have in common.
 
+    join: the methods whose runs are averaged although their code differs. The caption says so.
     `row` is the name that plans and claims use. `label` is what tables show: it leaves out the caption's masks, and
     has the notes.
     """
     runs, ours = list(map(start_row, lines)), list(map(start_row, recorded))
+    joined = [join_code(runs, method) for method in dict.fromkeys(join)]
     note_differences(runs)
     for run in ours if runs else ():
         run["notes"].append("recorded")
@@ -218,7 +269,7 @@ def name_rows(lines: Sequence[Line], recorded: Sequence[Line] = ()) -> tuple[pd.
     methods = [*SCRIPTS]
     runs.sort(key=lambda run: ([*methods, run["method"]].index(run["method"]), run["label"]))
     users = " in this project's scripts" if any(run["line"].get("external") for run in runs) else ""
-    caption = [*shared, *(f"{kind} masks{users}" for kind in kinds if len(kinds) == 1)]
+    caption = [*shared, *(f"{kind} masks{users}" for kind in kinds if len(kinds) == 1), *filter(None, joined)]
     return pd.DataFrame(runs), ", ".join(caption)
 
 

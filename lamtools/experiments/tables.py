@@ -192,7 +192,8 @@ def footnotes(runs: pd.DataFrame) -> list[str]:
         remarks += [f"{name} was not measured: {why}" for name, why in reasons.items() if isinstance(why, str)]
         if folder := run["line"].get("folder"):
             versions = [note for note in run["notes"] if re.fullmatch(r"(code|dataset|masks|weights|run) \d+", note)]
-            remarks += [f"{note} is that of {folder}" for note in versions]
+            join = f"; if it computes the same, make_figures.py --join {run['method']} averages all versions"
+            remarks += [f"{note} is that of {folder}" + join * note.startswith("code") for note in versions]
         if run["masks"] == "GT" and (run["method"] == "LinearLAM" or "--input-mask" in run["flags"]):
             remarks.append("it sees no background, so its background share is 0 by construction")
         lines += [f"{run['label']} on {run['env']}: {remark}" for remark in remarks if isinstance(remark, str)]

@@ -16,6 +16,7 @@ from tqdm import tqdm
 
 from common import media
 from common.cli import UserError, atomic_path, in_processes, open_hdf5, require_room, write_json
+from common.digests import store_digests
 from lamtools.importers import content, left_out, resume
 from lamtools.importers.columns import normalise_actions, with_same_action_width
 from lamtools.importers.episodes import make_episodes
@@ -65,6 +66,7 @@ def make_shard(path: Path, episodes: list[Recording], args: Settings) -> None:
         file["episode_start"] = starts
         if any(episode.is_labelled for episode in episodes):
             file["action"] = shard_actions(episodes)
+        store_digests(file)
         numbers = np.concatenate([episode.frames for episode in episodes])
         times = np.concatenate([episode.times - episode.origin for episode in episodes])
         with atomic_path(source_file(path)) as sources:

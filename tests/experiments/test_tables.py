@@ -110,6 +110,45 @@ def test_runs_that_differ_are_never_averaged(other, label):
     assert first == second and third == label and (first == third) == (label == "mine")
 
 
+DIGESTS = {"train frames": "a", "test actions": "b", "train gt masks": "c", "--raft-checkpoint": "d"}
+
+
+@pytest.mark.parametrize(
+    ("digests", "label"),
+    [
+        (DIGESTS, "mine"),
+        ({}, "mine (weights 2)"),  # a run from before digests, of which only the path of the weights is known
+        (DIGESTS | {"train frames": "x", "train gt masks": "x"}, "mine (dataset 2)"),
+        (DIGESTS | {"test actions": "x"}, "mine (dataset 2)"),
+        (DIGESTS | {"train gt masks": "x"}, "mine (masks 2)"),
+        (DIGESTS | {"--raft-checkpoint": "x"}, "mine (weights 2)"),
+    ],
+)
+def test_runs_with_equal_settings_but_other_content_are_never_averaged(digests, label):
+    for seed, each in enumerate((DIGESTS, DIGESTS, digests), start=1):
+        write_run(RUNS, "mine", "push", "default", seed, 0.1, digests=each)
+    assert labels(RUNS) == ["mine", "mine", label]
+
+
+def test_join_averages_a_methods_versions_of_code_and_nothing_else(capsys):
+    Path("mine.py").write_text("Run()")
+    runs = [write_run(RUNS, "mine", "push", "default", 1, 0.1, code="Run(); print(1)")]
+    runs += [write_run(RUNS, "mine", "push", "default", 2, 0.3, code="Run()")]
+    runs += [write_run(RUNS, "mine", "push", "default", 3, 0.9, code="Run()", stored={"data.seed": 5})]
+    runs += [write_run(RUNS, "other", "push", "default", seed, 0.5, code=f"x = {seed}") for seed in (1, 2)]
+    make_figures.main(make_figures.Args(compare=runs))
+    assert "mine (earlier code, code 2)" in capsys.readouterr().out
+    make_figures.main(make_figures.Args(compare=runs, join=["mine"]))
+    out = capsys.readouterr().out
+    rows = dict(re.findall(r"^\| ((?:mine|other).*?) +\| \d +\| ([\d.]+)", out, re.MULTILINE))
+    assert rows == {"mine": "0.200", "mine (dataset 2)": "0.900", "other": "0.500", "other (code 2)": "0.500"}
+    assert "mine joins runs of different code" in out.splitlines()[0]
+    make_figures.main(make_figures.Args(join=["mine"], model_figures=False))
+    assert "mine joins runs of different code" in Path("figures/main-table.tex").read_text()
+    with pytest.raises(UserError, match="--join: 'ours' has no runs here; take one of mine, other"):
+        make_figures.main(make_figures.Args(compare=runs, join=["ours"]))
+
+
 def test_a_suites_mean_does_not_mix_label_budgets():
     for env, budget in zip(DCS, (4000, 4000, 4000, 100)):
         write_run(RUNS, "masklam", env, "default", 1, 0.1, {budget: 0.5})

@@ -4,12 +4,13 @@ import json
 from pathlib import Path
 
 from common.cli import write_json
+from common.installation import SCRIPTS
 from lamtools.experiments.records import describe, read_runs
 from lamtools.experiments.rows import name_rows
 from lamtools.experiments.tables import summary
 
 
-def write_run(runs_dir, script, env, name, seed, nmse, policies=None, stored=None, code="x = 1", **result) -> Path:
+def write_run(runs_dir, script, env, name, seed, nmse, policies=None, stored=None, code=None, **result) -> Path:
     """A finished run in the form of real ones. policies: the success rate, or a thousandth of the return, by labels.
 
     name: what differs from the defaults, such as laptop_no-loss-mask. stored: further entries of args.json.
@@ -34,7 +35,8 @@ def write_run(runs_dir, script, env, name, seed, nmse, policies=None, stored=Non
     masks = {"data.sam masks": {"distilled": True}} if args["mask_source"] == "sam" else {}
     write_json(folder / "result.json", result)
     write_json(folder / "args.json", args | {"data.backgrounds": "davis"} | masks | (stored or {}))
-    (folder / f"{script}.py").write_text(code)
+    if code or script not in SCRIPTS:  # else it would count as an earlier version of our script
+        (folder / f"{script}.py").write_text(code or "x = 1")
     lines = [{"stage": "lam", "step": step, "nmse": nmse + 1 / step} for step in (10, 20)]
     (folder / "metrics.jsonl").write_text("".join(json.dumps(line) + "\n" for line in lines))
     return folder

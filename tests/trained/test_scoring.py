@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+import runpy
 import shutil
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import tiny_runs
 import torch
 from checkout import ROOT
 from torch.utils.data import DataLoader
+from written_runs import labels
 
 import evaluate
 import export_latents
@@ -216,3 +218,80 @@ def test_scores_never_replace_a_run_or_mix_datasets(data_dir):
     write_json(Path("data/planted/meta.json"), dataset.meta | {"seed": 2})
     with pytest.raises(UserError, match=r"other settings: data\.seed"):
         Scorer("mine", dataset)
+
+
+def zeros(frames):
+    return torch.zeros(len(frames), 2)
+
+
+def test_a_dataset_that_changes_its_items_is_refused(data_dir):
+    class Scaled(Dataset):
+        def __getitem__(self, index):
+            return super().__getitem__(index) | {"frames": super().__getitem__(index)["frames"] / 255}
+
+    class Named(Dataset):
+        title = "mine"
+
+    with pytest.raises(UserError, match=r"cannot apply Scaled\.__getitem__ .* a plain Dataset"):
+        Scorer(None, Scaled(data_dir, "planted", "train"))
+    with pytest.raises(UserError, match="cannot apply Subset"):
+        Scorer(None, Dataset(data_dir, "planted", "train").labelled_subset(10))
+    Scorer(None, Named(data_dir, "planted", "train"))
+
+
+def test_networks_are_scored_in_evaluation_mode_and_keep_their_own(data_dir):
+    class Model(torch.nn.Module):
+        def __init__(self):
+            super().__init__()
+            self.norm, self.frozen = torch.nn.BatchNorm1d(2), torch.nn.Dropout().eval()
+
+        def infer(self, x):
+            return torch.nn.functional.dropout(self.frozen(self.norm(x)), 0.5, self.training)
+
+    model, scorer = Model(), Scorer(None, Dataset(data_dir, "planted", "train", fields=["masks"]))
+    assert scorer.score_latents(lambda batch: model.infer(next_position(batch)))["nmse"] < 0.01
+    scorer.score_policy(lambda frames: model.infer(zeros(frames)), 0)
+    assert model.norm.num_batches_tracked == 0
+    assert [module.training for module in model.modules()] == [True, True, False]
+
+
+def test_a_score_is_replaced_only_on_request_and_then_with_its_policies(data_dir):
+    dataset, path = (
+        Dataset(data_dir, "planted", "train", fields=["masks"]),
+        Path("runs/m/planted/default/seed1/result.json"),
+    )
+
+    def worse(batch):
+        return next_position(batch)[:, :1]
+
+    for _ in range(2):  # the same program again changes nothing
+        Scorer("m", dataset).score_latents(next_position)
+        Scorer("m", dataset).score_policy(zeros, 20)
+    first = read_json(path)
+    with pytest.raises(UserError, match=r"another score under trained.* overwrite=True"):
+        Scorer("m", dataset).score_latents(worse)
+    with pytest.raises(UserError, match="another score under policy-20"):
+        Scorer("m", dataset).score_policy(lambda frames: zeros(frames) + 1, 20)
+    assert read_json(path) == first
+    Scorer("m", dataset, overwrite=True).score_latents(worse)
+    second = read_json(path)
+    assert second["trained"]["nmse"] > 0.1 > first["trained"]["nmse"]
+    assert "policy-20" not in second and [*second["stages"]] == ["lam"]
+
+
+def test_other_settings_of_a_model_are_other_rows(data_dir):
+    dataset = Dataset(data_dir, "planted", "train")
+    for seed, rate in ((1, 0.1), (2, 0.1), (1, 0.2), (3, None)):
+        settings = {"lr": rate, "seed": seed} if rate else None
+        Scorer("m", dataset, seed=seed, settings=settings).score_policy(zeros, 20)
+    assert labels(Path("runs")) == ["m (lr=None)", "m (lr=0.1)", "m (lr=0.1)", "m (lr=0.2)"]
+    Scorer("m", dataset, variant="v", settings={"lr": 0.1}).score_policy(zeros, 20)
+    with pytest.raises(UserError, match=r"model\.lr was 0\.1, is 0\.2"):
+        Scorer("m", dataset, variant="v", settings={"lr": 0.2})
+
+
+def test_an_edited_program_gets_another_row_but_another_seed_does_not(data_dir):
+    for seed, rate in ((1, 0.1), (2, 0.1), (3, 0.2)):
+        Path("train.py").write_text(f"lr = {rate}\nScorer('m', dataset, seed={seed}).score_policy(zeros, 20)")
+        runpy.run_path("train.py", globals() | {"dataset": Dataset(data_dir, "planted", "train")}, "__main__")
+    assert labels(Path("runs")) == ["m", "m", "m (code 2)"]

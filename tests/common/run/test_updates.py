@@ -1,7 +1,9 @@
-"""An edit never yields the old code's numbers as new ones; an update leaves finished runs readable."""
+"""Neither an edit nor an update yields the old code's numbers as new ones, and finished runs stay readable."""
 
+import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import numpy as np
@@ -14,6 +16,8 @@ from common import evaluation, pictures
 from common.cli import UserError, read_json, write_json
 from common.run import code, read_metrics
 from common.run.code import has_local_edits
+from lamtools.experiments.records import describe
+from lamtools.experiments.rows import name_rows
 from trained.control import Controller
 from trained.inference import TrainedRun
 
@@ -39,6 +43,10 @@ def change_result(run, **values):
     write_json(run / "result.json", read_json(run / "result.json") | values)
 
 
+def caption_of(run):
+    return name_rows([describe(run)])[1]
+
+
 def test_an_edited_copy_neither_resumes_nor_reports_without_the_flag(capsys):
     python(f"mine.py {TINY} --stages lam")
     edit("mine.py", *LOSS)
@@ -53,32 +61,53 @@ def test_an_edited_copy_neither_resumes_nor_reports_without_the_flag(capsys):
 
 
 @pytest.mark.parametrize(
-    ("version", "is_edited", "is_read"), [("0.1", False, True), ("0.1", True, False), (None, False, False)]
+    ("place", "old", "new"),
+    [
+        ("lapo.py", *LOSS),
+        ("laptop_recipe/policy.py", "\nimport torch\n", "\nimport torch\nSCALE = 2\n"),
+        ("project-code/common/data.py", "div_(255)", "div_(256)"),
+    ],
 )
-def test_a_finished_run_of_our_script_is_read_only_after_an_update(version, is_edited, is_read, monkeypatch, capsys):
+def test_a_finished_run_of_an_earlier_version_never_passes_for_todays(place, old, new, capsys):
     python(f"lapo.py {TINY} --stages lam")
-    edit(LAPO / "lapo.py", *LOSS)
-    change_result(LAPO, **{"version": version} if version else {})
-    monkeypatch.setattr(code, "has_local_edits", lambda paths: is_edited)
-    if not is_read:
-        with pytest.raises(UserError, match=r"lapo\.py has changed"):
-            python(f"lapo.py {TINY} --stages lam")
-        return
-    python(f"lapo.py {TINY} --stages lam")
+    assert caption_of(LAPO).count("earlier code") == 0
+    edit(LAPO / place, old, new)
+    change_result(LAPO, version="0.1")
+    with pytest.raises(UserError, match=rf"{Path(place).name} has changed .* show the earlier results with --accept"):
+        python(f"lapo.py {TINY} --stages lam")
+    python(f"lapo.py {TINY} --stages lam --accept-new-code")
     assert "is finished" in capsys.readouterr().out
+    assert "earlier code" in caption_of(LAPO)
     with pytest.raises(UserError, match="resume this one with --accept-new-code"):
         python(f"lapo.py {TINY}")
 
 
-def test_git_tells_of_local_edits(tmp_path, monkeypatch):
+def test_a_copy_in_another_folder_is_found_and_its_edit_shows_in_tables():
+    Path("ideas").mkdir()
+    Path("mine.py").rename("ideas/mine.py")
+    python(f"ideas/mine.py {TINY} --stages lam")
+    assert Path(TrainedRun(MINE, "cpu").script.__file__) == Path("ideas/mine.py").resolve()
+    assert "earlier code" not in caption_of(MINE)
+    edit("ideas/mine.py", *LOSS)
+    assert "earlier code" in caption_of(MINE)
+
+
+def test_git_tells_of_local_edits_also_once_they_are_committed(tmp_path, monkeypatch):
+    def git(words):
+        subprocess.run(["git", "-c", "user.name=test", "-c", "user.email=test@example.org", *words.split()], check=True)
+
     monkeypatch.setattr(code, "ROOT", tmp_path)
     assert not has_local_edits([Path("mine.py")])
-    git = ["git", "-c", "user.name=test", "-c", "user.email=test@example.org"]
-    for words in ("init -q", "add mine.py", "commit -qm first"):
-        subprocess.run([*git, *words.split()], check=True)
+    for words in ("init -q", "add mine.py", "commit -qm first", "clone -q . clone"):
+        git(words)
     assert not has_local_edits([Path("mine.py")])
-    edit("mine.py", *LOSS)
-    assert has_local_edits([Path("mine.py")])
+    monkeypatch.setattr(code, "ROOT", tmp_path / "clone")
+    git("-C clone commit -q --allow-empty -m notes")
+    assert not has_local_edits([Path("clone/mine.py")])
+    edit("clone/mine.py", *LOSS)
+    assert has_local_edits([Path("clone/mine.py")])
+    git("-C clone commit -qam edit")
+    assert has_local_edits([Path("clone/mine.py")])
 
 
 def test_a_run_resumes_with_its_own_settings_after_a_preset_has_changed():
@@ -103,6 +132,40 @@ def test_a_copys_run_loads_with_its_unchanged_file_or_a_named_one():
     with pytest.raises(UserError, match="not in this folder or on the path"):
         TrainedRun(MINE, "cpu")
     np.testing.assert_array_equal(TrainedRun(MINE, "cpu", script="other.py").latent_actions(FRAMES), z)
+
+
+@pytest.mark.parametrize("stranger", ["has edited both files", "has another account", "has sent the folder"])
+def test_a_strangers_script_is_executed_only_if_it_is_named(stranger, monkeypatch):
+    marker = "\nopen('marker', 'w').close()\n"
+    Path("mine.py").write_text(Path("mine.py").read_text() + marker * (stranger != "has edited both files"))
+    python(f"mine.py {TINY} --stages lam")
+    TrainedRun(MINE, "cpu")
+    if stranger == "has edited both files":
+        for path in (Path("mine.py"), MINE / "mine.py"):
+            path.write_text(path.read_text() + marker)
+    elif stranger == "has another account":
+        monkeypatch.setenv("MASKLAM_CACHE", "elsewhere")
+    else:
+        Path("download").mkdir()
+        for name in ("mine.py", "runs"):
+            shutil.move(name, "download")
+        monkeypatch.chdir("download")
+    Path("marker").unlink(missing_ok=True)
+    with pytest.raises(UserError, match=r"mine\.py is not executed unasked.* --script FILE"):
+        TrainedRun(MINE, "cpu")
+    assert not Path("marker").exists()
+    TrainedRun(MINE, "cpu", script="mine.py")
+    assert Path("marker").exists()
+
+
+@pytest.mark.parametrize("program", ["import common", "import common, os; os.chdir('seed1'); import trained"])
+def test_a_runs_folder_hides_no_package_when_it_is_the_current_one(program):
+    write_json(MINE / "args.json", {"data.image_size": 32})
+    code.save_code(Path("mine.py"), MINE)
+    program += "; from importlib.util import find_spec; print(find_spec('laptop_recipe').origin)"
+    folder, variables = MINE.parent if "chdir" in program else MINE, os.environ | {"PYTHONPATH": str(ROOT)}
+    found = subprocess.check_output([sys.executable, "-c", program], cwd=folder, env=variables, text=True)
+    assert Path(found.strip()) == ROOT / "laptop_recipe/__init__.py"
 
 
 def test_a_runs_record_is_not_found_as_the_users_file(monkeypatch):
@@ -136,11 +199,16 @@ def test_code_that_gives_other_outputs_is_refused(old, new, name, load):
 
 def test_a_run_without_outputs_does_not_load_with_an_edited_script_of_ours(monkeypatch):
     python(f"lapo.py {TINY} --stages lam")
-    change_result(LAPO, stages={})
+    change_result(LAPO, stages={"lam": {"commit": "09d9169"}})
     monkeypatch.setattr(code, "has_local_edits", lambda paths: ROOT / "lapo.py" in paths)
     TrainedRun(LAPO, "cpu")
     (LAPO / "outputs.json").unlink()
-    with pytest.raises(UserError, match="the project has uncommitted changes; name the file"):
+    with pytest.raises(UserError, match="the project has local edits; name the file"):
+        TrainedRun(LAPO, "cpu")
+    monkeypatch.setattr(code, "has_local_edits", lambda paths: False)
+    TrainedRun(LAPO, "cpu")
+    change_result(LAPO, stages={"lam": {"commit": "0123abc"}})
+    with pytest.raises(UserError, match="trained at 0123abc, which may have edits; name the file"):
         TrainedRun(LAPO, "cpu")
     change_result(LAPO, stages={"lam": {"commit": ""}})  # as for a copy in another folder that has kept its name
     with pytest.raises(UserError, match="outside a checkout; name the file"):
@@ -156,7 +224,7 @@ def test_a_model_that_draws_random_numbers_still_loads():
 
 def test_own_modules_count_as_code_but_libraries_do_not():
     used = {"nets/__init__.py": "from . import a", "nets/a.py": "from .deep.b import x", "nets/c.py": "import nets.a"}
-    used |= {"nets/deep/b.py": "from ..c import y", "mine.py": "import nets, json, torch, common.data, not_installed"}
+    used |= {"nets/deep/b.py": "from ..c import y", "mine.py": "import nets, json, torch, common.cli, not_installed"}
     Path("nets/deep").mkdir(parents=True)
     for name, text in (used | {"nets/unused.py": ""}).items():
         Path(name).write_text(text)
@@ -164,6 +232,12 @@ def test_own_modules_count_as_code_but_libraries_do_not():
     code.save_code(Path("mine.py"), Path("run"))
     edit("nets/c.py", "import nets.a", "import nets.a; y = 2")
     assert code.changed_files(Path("mine.py"), Path("run")) == [Path("nets/c.py")]
+
+
+def test_a_copy_of_the_recipe_beside_a_script_is_the_one_that_is_recorded():
+    Path("laptop_recipe").mkdir()
+    Path("laptop_recipe/__init__.py").touch()
+    assert code.files_of(Path("mine.py"))["laptop_recipe/__init__.py"] == Path("laptop_recipe/__init__.py")
 
 
 def test_a_baseline_records_its_networks_and_the_recipe():

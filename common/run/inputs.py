@@ -1,0 +1,98 @@
+"""The digests of what a result was computed from. Whatever reuses, scores or averages the result compares them.
+
+They are named as refusals name them: `train frames`, `test actions`, `train sam masks`, `sam segmenter`, and
+`--raft-checkpoint` for a file among the settings.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+from collections.abc import Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import h5py
+from tqdm import tqdm
+
+from common.cli import UserError
+from common.data import Dataset, stored_name
+from common.digests import ATTRIBUTE, LARGE, array_digest
+from common.run import user_cache
+
+Digests = dict[str, str]
+LENGTH = 16  # hexadecimal digits that a result keeps
+
+
+def digest_in_file(arrays: Any, name: str) -> str:
+    """The digest of one of `open_arrays`. A large array that was stored without one is hashed once for each user."""
+    if arrays[name].nbytes <= LARGE:
+        return array_digest(arrays[name])
+    with open(arrays.path, "rb") as raw, h5py.File(raw) as file:
+        if stored := file[name].attrs.get(ATTRIBUTE):
+            return bytes(stored).decode()
+    status = arrays.path.stat()
+    key = str(arrays.path.resolve()), name, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+    if not (digest := user_cache.recall("digests", key)):
+        digest = array_digest(arrays[name])
+        user_cache.remember("digests", key, digest)
+    return digest
+
+
+def split_digests(split: Dataset) -> Digests:
+    """Of a split's frames, masks and actions. The last also covers its other rows, such as states and rewards."""
+
+    def of_source(source: str) -> list[tuple[Any, str]]:
+        return [(file, f"{split.render}/{kind}") for kind, files in split.sources[source] for file in files]
+
+    def combined(arrays: Iterable[tuple[Any, str]]) -> str:
+        bar = tqdm(arrays, f"hashing {split.folder}", leave=False, unit="array", disable=None, delay=2)
+        return hashlib.sha256(" ".join(digest_in_file(*each) for each in bar).encode()).hexdigest()[:LENGTH]
+
+    parts = {"frames": of_source("frames") + [(shard, "episode_start") for shard in split.shards]}
+    parts["actions"] = [(shard, name) for shard in split.shards for name in sorted(shard) if "/" not in name]
+    if split.has_masks:
+        parts[f"{split.mask_source} masks"] = of_source("masks")
+    return {f"{split.split} {part}": combined(arrays) for part, arrays in parts.items()}
+
+
+def file_digests(paths: Mapping[str, Any]) -> Digests:
+    """Of those values that are paths of files."""
+    digests = {}
+    for name, path in paths.items():
+        if isinstance(path, Path) and path.is_file():
+            with open(path, "rb") as file:
+                digests[name] = hashlib.file_digest(file, "sha256").hexdigest()[:LENGTH]
+    return digests
+
+
+def data_digests(dataset: Dataset, shards: Mapping[str, int] | None = None) -> Digests:
+    """Of all splits that lie beside this one, with its render and masks, and of the segmenters that made these.
+
+    shards: how many of each split count, if the dataset may have grown.
+    """
+    folder, render, source = dataset.folder.parent, dataset.render, dataset.mask_source
+    open_other = partial(Dataset, folder.parent, folder.name, render=render, mask_source=source, actions=False)
+    digests: Digests = {}
+    for name, count in (shards or dataset.meta["shards"] | {dataset.split: dataset.shard_count}).items():
+        if (name, count) == (dataset.split, dataset.shard_count):
+            digests |= split_digests(dataset)
+        else:
+            with contextlib.suppress(UserError):  # nothing can use a split that does not open
+                digests |= split_digests(open_other(name, shards=count))
+    segmenters = {name: folder / f"{stored_name(folder, name, render)}.{render}.pt" for name in source.split("+")}
+    return digests | file_digests({f"{name} segmenter": path for name, path in segmenters.items()})
+
+
+def run_digests(dataset: Dataset, settings: Mapping[str, Any]) -> Digests:
+    """Of a run's data, and of the files that its settings name, such as pretrained weights."""
+    flags = {f"--{name.replace('_', '-')}": value for name, value in settings.items()}
+    return data_digests(dataset) | file_digests(flags)
+
+
+def require_same(result: Mapping[str, Any], digests: Digests, owner: Path | str, advice: str) -> None:
+    """UserError, which ends in `advice`, if a digest differs from the one that the owner's result has recorded."""
+    recorded = result.get("digests", {})
+    if changed := [name for name, digest in digests.items() if recorded.get(name, digest) != digest]:
+        raise UserError(f"{owner} was made with other {', '.join(changed)} than there are now. {advice}")

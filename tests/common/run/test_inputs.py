@@ -1,0 +1,167 @@
+"""A result belongs to the content of its data: whatever reuses or scores it refuses other data with equal settings."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import h5py
+import numpy as np
+import pytest
+import torch
+from research import python
+
+from common import cli, evaluation, pictures
+from common.cli import UserError, read_json, write_arrays, write_json
+from common.data import Dataset, open_arrays
+from common.digests import ATTRIBUTE, LARGE, array_digest
+from common.run import inputs
+from trained.inference import TrainedRun
+from trained.scoring import Scorer
+
+TINY = "--env planted --quick --variant x --lam-updates 1 --latent-dim 8 --batch-size 4 --stages lam --mask-source mine"
+RUN = Path("runs/masklam/planted/x/seed1")
+DATA = Path("data/planted")
+CHANGES = {
+    "train frames": ("train/00000.h5", "video/observation"),
+    "test frames": ("test/00000.h5", "video/observation"),
+    "test actions": ("test/00000.h5", "action"),
+    "train mine masks": ("train/00000.mine.h5", "video/mask"),
+    "test mine masks": ("test/00000.mine.h5", "video/mask"),
+}
+
+
+@pytest.fixture(autouse=True)
+def workspace(data_dir, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(evaluation, "probe", lambda *args, **kwargs: {})
+    monkeypatch.setattr(pictures, "held_out", lambda *args: None)
+    shutil.copytree(data_dir / "planted", DATA)
+    write_json(DATA / "mine.json", {"distilled": True})
+    for shard in DATA.glob("*/?????.h5"):
+        write_arrays(shard.with_suffix(".mine.h5"), {"video/mask": open_arrays(shard)["video/mask"]})
+
+
+def change(part):
+    """Writes a file anew, with one row of one array changed."""
+    place, name = CHANGES[part]
+    arrays = {key: array.copy() for key, array in open_arrays(DATA / place).items()}
+    arrays[name][3] = arrays[name][9]
+    write_arrays(DATA / place, arrays)
+
+
+@pytest.mark.parametrize("part", CHANGES)
+def test_other_content_is_refused_by_all_that_reuse_a_result(part):
+    def scorer():
+        return Scorer("outside", Dataset("data", "planted", "train", mask_source="mine"))
+
+    python(f"masklam.py {TINY}")
+    scorer().score_policy(lambda frames: torch.zeros(len(frames), 2), 0)
+    change(part)
+    commands = [f"masklam.py {TINY}", f"masklam.py {TINY} --variant y --lam-from {RUN}", f"export_latents.py {RUN}"]
+    for command in commands + [f"evaluate.py {RUN}"] * ("masks" not in part):
+        with pytest.raises(UserError, match=f"made with other {part} than"):
+            python(command)
+    with pytest.raises(UserError, match=f"made with other {part} than"):
+        scorer()
+    if "masks" in part:
+        python(f"evaluate.py {RUN}")
+        metrics = read_json(RUN / "evaluations/probes.json")
+        assert metrics["nmse"] is None and part in metrics["nmse_reason"]
+
+
+def test_a_dataset_that_has_moved_and_grown_is_still_the_runs():
+    python(f"masklam.py {TINY}")
+    moved = Path(shutil.move("data", "moved"), "planted")
+    python(f"masklam.py {TINY} --data-dir moved")
+    meta = read_json(moved / "meta.json")
+    for kind in ("", ".mine"):
+        shutil.copy(moved / f"train/00000{kind}.h5", moved / f"test/{meta['shards']['test']:05d}{kind}.h5")
+    write_json(moved / "meta.json", meta | {"shards": meta["shards"] | {"test": meta["shards"]["test"] + 1}})
+    python(f"evaluate.py {RUN} --data-dir moved")
+    assert read_json(RUN / "evaluations/probes.json")["nmse"] > 0
+
+
+def test_a_run_without_digests_is_refused_on_an_import_with_other_settings():
+    write_json(DATA / "meta.json", read_json(DATA / "meta.json") | {"test": 0.1})
+    python(f"masklam.py {TINY}")
+    result = read_json(RUN / "result.json")
+    del result["digests"]
+    write_json(RUN / "result.json", result)
+    python(f"evaluate.py {RUN}")
+    write_json(DATA / "meta.json", read_json(DATA / "meta.json") | {"test": 0.5})
+    with pytest.raises(UserError, match=r"is not the dataset of .*: test differ"):
+        python(f"evaluate.py {RUN}")
+
+
+def test_a_replaced_segmenter_is_refused():
+    (DATA / "mine.video.pt").write_bytes(b"first")
+    python(f"masklam.py {TINY}")
+    (DATA / "mine.video.pt").write_bytes(b"second")
+    with pytest.raises(UserError, match="made with other mine segmenter"):
+        TrainedRun(RUN, "cpu").masks(np.zeros((1, 32, 32, 3), np.uint8))
+
+
+def test_weights_are_known_by_their_content_and_may_be_deleted():
+    dataset, settings = Dataset("data", "planted", "train"), {"raft_checkpoint": Path("raft.pth"), "seed": 1}
+    Path("raft.pth").write_bytes(b"first")
+    result = {"digests": inputs.run_digests(dataset, settings)}
+    Path("raft.pth").write_bytes(b"second")
+    with pytest.raises(UserError, match="made with other --raft-checkpoint"):
+        inputs.require_same(result, inputs.run_digests(dataset, settings), RUN, "")
+    Path("raft.pth").unlink()
+    inputs.require_same(result, inputs.run_digests(dataset, settings), RUN, "")
+
+
+@pytest.fixture
+def hashed(monkeypatch):
+    """The sizes of the arrays that are read for their digests."""
+    sizes = []
+    monkeypatch.setattr(inputs, "array_digest", lambda array: sizes.append(array.nbytes) or array_digest(array))
+    return sizes
+
+
+def test_a_large_array_is_hashed_when_it_is_written_or_else_once(hashed, monkeypatch):
+    array = np.random.default_rng(0).integers(0, 255, (LARGE // 100 + 1, 100), np.uint8)
+    write_arrays(Path("new.h5"), {"x": array})
+    with h5py.File("old.h5", "w") as file:
+        file["x"] = array
+    digests = [inputs.digest_in_file(open_arrays(Path(name)), "x") for name in ("new.h5", "old.h5", "old.h5")]
+    assert digests == [array_digest(array)] * 3 and hashed == [array.nbytes]
+
+    monkeypatch.setenv("MASKLAM_CACHE", "old.h5")  # in which nothing can be kept
+    assert inputs.digest_in_file(open_arrays(Path("old.h5")), "x") == digests[0]
+
+
+def test_an_edit_of_a_file_without_digests_shows():
+    digests = set()
+    for value in (0, 1):
+        with h5py.File("old.h5", "a") as file:
+            file.require_dataset("x", (LARGE + 1,), np.uint8)[-1] = value
+        os.utime("old.h5", (value, value))  # the clock may not have ticked
+        digests.add(inputs.digest_in_file(open_arrays(Path("old.h5")), "x"))
+    assert len(digests) == 2
+
+
+def test_an_import_stores_the_digest_of_its_frames():
+    Path("takes").mkdir()
+    for number in range(2):
+        frames = np.random.default_rng(number).integers(0, 255, (24, 128, 128, 3), np.uint8)
+        np.savez(f"takes/{number}.npz", frames=frames)
+    python("import_data.py arrays takes --name takes --size 128 --workers 1 --action none")
+    with h5py.File("data/takes/train/00000.h5") as file:
+        assert file["video/observation"].attrs[ATTRIBUTE].decode() == array_digest(file["video/observation"][:])
+
+
+def test_a_killed_writers_temporary_file_is_removed_and_a_live_ones_is_not():
+    dead = int(subprocess.check_output([sys.executable, "-S", "-c", "import os; print(os.getpid())"]))
+    left, elsewhere = Path(f".{cli.HOST}-{dead}-0.a[1].json"), Path(f".0-{dead}-0.a[1].json")
+    left.touch()
+    elsewhere.touch()
+    with cli.atomic_path(Path("a[1].json")) as live:
+        write_json(Path("a[1].json"), 1)
+        assert live.exists() and elsewhere.exists() and not left.exists()
+        live.write_text("2")
+    assert json.loads(Path("a[1].json").read_text()) == 2
