@@ -20,7 +20,7 @@ import random
 import sys
 import time
 import zlib
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
@@ -157,8 +157,9 @@ def suite_of(env: str) -> str:
     return "dmw" if is_meta_world(env) else "dcs"
 
 
-def defaults(env: str, quick: bool, laptop: bool = False, starter: bool = False) -> Args:
-    """The defaults for a task and a preset. The other flags of the command line override them."""
+def defaults(env: str, quick: bool, laptop: bool = False, starter: bool = False, argv: Sequence[str] = ()) -> Args:
+    """The defaults for a task and a preset. The other flags of the command line, `argv`, override them."""
+    register(env, value_of(argv, "env_module", None))
     task = get_task(env)
     sizes, changes = PAPER_SIZES, {"expert": "laom"}
     if starter:
@@ -483,6 +484,5 @@ def main(args: Args, given: Collection[str] = ()) -> None:
 if __name__ == "__main__":
     from common.command import parse_command  # only here: it imports torch, which no worker needs
 
-    register(value_of(sys.argv[1:], "env", Args.env), value_of(sys.argv[1:], "env_module", None))
     args, _ = parse_command(defaults, sys.argv[1:], __doc__)
     main(args, given_fields(sys.argv[1:]))
