@@ -26,6 +26,7 @@ from common.memory_maps import MappedFile
 from common.tasks import Task
 
 DAVIS_URL = "https://data.vision.ee.ethz.ch/csergi/share/davis/DAVIS-2017-trainval-480p.zip"
+DAVIS_SHA256 = "e3d0b5b77c3d031b000a19e0e25e3e2cac65d183755601bc2cf066df1a2aa492"  # as in TensorFlow Datasets
 DCS_NUM_VIDEOS = 4  # the "easy" setting
 SYNTHETIC_CLIPS = 16  # per split, unless more are asked for
 SYNTHETIC_FRAMES = 64
@@ -155,12 +156,14 @@ def download_davis(davis_dir: Path) -> None:
     try:
         with tempfile.TemporaryDirectory(prefix=".DAVIS.", dir=davis_dir.parent) as folder:
             pooch.HTTPDownloader(progressbar=True, chunk_size=1 << 20)(DAVIS_URL, f"{folder}/davis.zip", None)
+            if (digest := pooch.file_hash(f"{folder}/davis.zip")) != DAVIS_SHA256:
+                raise OSError(f"its SHA-256 is {digest}, not that of the published archive")
             with zipfile.ZipFile(f"{folder}/davis.zip") as archive:
-                archive.extractall(folder)  # which checks each file's CRC
+                archive.extractall(folder)
             for path in Path(folder, "DAVIS").rglob("*"):
                 sync(path)
             os.replace(f"{folder}/DAVIS", davis_dir)
-    except (OSError, zipfile.BadZipFile) as error:
+    except OSError as error:
         if davis_dir.exists():  # on a file system without locks, another job was faster
             return
         raise UserError(
