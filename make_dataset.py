@@ -42,7 +42,7 @@ from common.cli import (
 from common.sim.distractors import DistractorConfig, check_clips, davis_clips
 from common.sim.envs import DistractingEnv, make_env, register, stack_rows
 from common.sim.experts import Expert, expert_for
-from common.sim.rendering import Quality, describe_renderer, is_software
+from common.sim.rendering import Quality, is_software
 from common.system import cpu_count
 from common.tasks import TASKS, get_task, is_meta_world
 
@@ -212,7 +212,7 @@ def with_affordable_quality(args: Args) -> Args:
         make_env(args.env, args.env_module, renders=("clean",), quality="fast", agent=args.agent)
     ) as env:
         env.reset(seed=0)
-        if not is_software(describe_renderer()):
+        if not is_software(env.renderer):
             return args
     quality = SOFTWARE_QUALITY[suite_of(args.env)]
     cause = "OpenGL renders in software, where shadows and reflections (--quality full) would take hours"
@@ -363,7 +363,7 @@ def try_players(args: Args) -> tuple[float, str, dict[str, Any]]:
         with contextlib.closing(env):
             check_clips(env.clips)
             step_seconds = seconds_per_step(env, expert)
-            renderer = describe_renderer() if args.renders else "nothing"
+            renderer = env.renderer
         clips[split] = [clip.name for clip in env.clips]
     print(env.describe(), flush=True)
     low, high = env.action_range.tolist()

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NoReturn
 
 import gymnasium
 import numpy as np
 
+from common.cli import UserError
 from common.sim import scene
 from common.sim.distractors import BackgroundPlayer, Clip, DistractorConfig, load_clips
 from common.sim.rendering import Offscreen, Quality, mujoco
@@ -106,6 +107,14 @@ class DistractingEnv(gymnasium.Env):
     def _start_walks(self, camera: np.random.SeedSequence, color: np.random.SeedSequence) -> None:
         """Add to `_moving` what distracts besides the clip, on the Control Suite; the seeds are those of the walks."""
 
+    def __getstate__(self) -> NoReturn:
+        raise UserError("An environment cannot be copied or pickled; make another, and reset it with the same seed")
+
+    @property
+    def renderer(self) -> str:
+        """The name of what renders, after the first reset."""
+        return self._offscreen.renderer if self.renders else "nothing"
+
     def describe(self) -> str:
         agent, objects = (scene.body_names(self.model, each) for each in (self._agent_bodies, self._object_bodies))
         return f"--agent: {agent} (objects: {objects}); --camera: {scene.describe_camera(self.model, self.view)}"
@@ -120,7 +129,7 @@ class DistractingEnv(gymnasium.Env):
         self._steps = 0
         if self.renders:
             self._offscreen = self._offscreen or self._make_offscreen()
-            self._offscreen.update_terrain()
+            self._offscreen.thread.call(self._offscreen.update_terrain)
         info: dict[str, Any] = {}
         if self._distracting:
             self._player = BackgroundPlayer(self.clips, np.random.default_rng(background))
@@ -131,6 +140,11 @@ class DistractingEnv(gymnasium.Env):
 
     def step(self, action: np.ndarray, draw: bool = True) -> tuple[dict[str, np.ndarray], float, bool, bool, dict]:
         """draw: False leaves the frames and masks out of the observation, which changes no later one."""
+        if np.shape(action) != self.action_space.shape or not np.isfinite(action).all():
+            shown = " ".join(str(action).split())[:100]
+            raise UserError(
+                f"{self.task.name} takes finite actions of the shape {self.action_space.shape}, not {shown}"
+            )
         action, (low, high) = np.clip(action, -1, 1), self.action_range
         if self.is_scaled:
             action = (high + low) / 2 + (high - low) / 2 * action
@@ -145,8 +159,7 @@ class DistractingEnv(gymnasium.Env):
         return {"state": flatten(self.state)} | (self._render() if self._offscreen and draw else {})
 
     def _render(self) -> dict[str, np.ndarray]:
-        self._offscreen.gl.make_current()
-        return self._draw()
+        return self._offscreen.thread.call(self._draw)
 
     def _belong(self, objects: list[tuple[int, int]], wanted: np.ndarray) -> np.ndarray:
         """Which segments of `Offscreen.draw_segments` are the `wanted` bodies, bool (bodies,): bool (segments,).

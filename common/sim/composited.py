@@ -67,8 +67,7 @@ class CompositedEnv(DistractingEnv):
     def body_mask(self, names: tuple[str, ...]) -> np.ndarray:
         """The visible pixels of these bodies in the current state, bool (H, W); needs `masks`."""
         wanted = np.isin(np.arange(self.model.nbody), [self.model.body(name).id for name in names])
-        self._offscreen.gl.make_current()
-        segments, objects = self._draw_segments()
+        segments, objects = self._offscreen.thread.call(self._draw_segments)
         return self._belong(objects, wanted)[segments]
 
     def _draw(self) -> dict[str, np.ndarray]:

@@ -20,7 +20,7 @@ from common.sim.base import DistractingEnv
 from common.sim.composited import DMWEnv, GymEnv
 from common.sim.control_suite import DCSEnv
 from common.sim.distractors import DistractorConfig, check_clips
-from common.sim.rendering import describe_renderer, import_simulator
+from common.sim.rendering import import_simulator
 from common.tasks import get_task, is_task, rollout_steps
 
 SUITES = {"dcs": DCSEnv, "dmw": DMWEnv, "gym": GymEnv}
@@ -103,7 +103,7 @@ def try_env(make: Callable[[], DistractingEnv]) -> str:
     with contextlib.closing(make()) as env:
         check_clips(env.clips)
         env.reset(seed=0)
-        return describe_renderer()
+        return env.renderer
 
 
 def stack_rows(rows: list[dict[str, Any]]) -> dict[str, np.ndarray]:

@@ -24,7 +24,7 @@ class PixelEnv(gymnasium.Env[np.ndarray, np.ndarray]):
     options: the other fields of `DistractorConfig`, such as num_videos, camera_scale and color_scale.
     """
 
-    metadata = {"render_modes": ["rgb_array"], "render_fps": 30}  # noqa: RUF012, Gymnasium declares it
+    metadata = {"render_modes": ["rgb_array"]}  # noqa: RUF012, Gymnasium declares it
 
     def __init__(
         self,
@@ -61,6 +61,7 @@ class PixelEnv(gymnasium.Env[np.ndarray, np.ndarray]):
         )
         self.observation_space = gymnasium.spaces.Box(0, 255, (self.simulator.size, self.simulator.size, 3), np.uint8)
         self.action_space = self.simulator.action_space
+        self.metadata = self.metadata | {"render_fps": round(1 / self.simulator.step_seconds, 6)}
 
     def reset(
         self, *, seed: int | None = None, options: dict[str, Any] | None = None

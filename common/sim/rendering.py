@@ -6,10 +6,12 @@ import atexit
 import contextlib
 import copy
 import ctypes
+import functools
 import importlib
 import os
 import re
 import sys
+import threading
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Literal
@@ -23,6 +25,7 @@ from common.installation import require_extra
 from common.preflight import opengl_backend
 from common.sim.egl_device import training_device
 from common.sim.meshes import simplify_meshes
+from common.sim.render_thread import RenderThread
 
 # fast: no shadows, reflections and multisampling, and coarser capsules and floors. smooth: fast, but colors are drawn
 # at twice the size and averaged, since in software multisampling smooths no edge. draft: fast, with simplified meshes.
@@ -34,20 +37,35 @@ SPARE_GEOMS = 1000  # that a scene holds beside the model's geoms and sites, as 
 MASK = "mask"  # the name of the model whose segments are drawn, not its colours
 MESA_DRIVERS = ("dri/swrast_dri.so", "libgallium*.so", "libOSMesa.so.*")
 SOFTWARE = ("llvmpipe", "softpipe", "swrast", "software")  # in the names of renderers that use no GPU
+CONTEXT_CLASSES = {"mujoco.gl_context": "GLContext", "dm_control._render": "Renderer"}  # which an import chooses
+ENVIRON_LOCK = threading.RLock()  # imports and the start of OpenGL change os.environ for a moment
 
 
 def import_simulator(name: str) -> ModuleType:
     """A package of the simulators, imported so that it does not start OpenGL.
 
     mujoco and dm_control start it when they are imported, which fails without EGL even for physics only and makes a
-    later fork unsafe on a GPU.
+    later fork unsafe on a GPU. If the program uses their own renderers, these choose their backend then.
     """
     require_extra("sim", name.partition(".")[0])
-    with mock.patch.dict(os.environ, MUJOCO_GL="disable"):
+    with ENVIRON_LOCK:
+        if name not in sys.modules:
+            pending = CONTEXT_CLASSES.keys() - sys.modules.keys()
+            with mock.patch.dict(os.environ, MUJOCO_GL="disable"):
+                importlib.import_module(name)
+            for module in pending & sys.modules.keys():
+                setattr(sys.modules[module], CONTEXT_CLASSES[module], functools.partial(late_context, module))
         return importlib.import_module(name)
 
 
+def late_context(module: str, *size: int, **named_size: int) -> Any:
+    """The OpenGL context of another library's renderer, as if we had not imported that library first."""
+    vars(sys.modules[module]).pop(CONTEXT_CLASSES[module], None)
+    return getattr(importlib.reload(sys.modules[module]), CONTEXT_CLASSES[module])(*size, **named_size)
+
+
 mujoco = import_simulator("mujoco")
+vars(mujoco).setdefault("GLContext", functools.partial(late_context, "mujoco.gl_context"))
 STATIC = mujoco.mjtCatBit.mjCAT_STATIC.value  # of geoms that are welded to the world
 HIDDEN = mujoco.mjtGeom.mjGEOM_NONE.value
 
@@ -58,17 +76,17 @@ def start_opengl(backend: str, size: int) -> Any:
         with contextlib.suppress(ImportError):
             importlib.import_module("triton")  # its LLVM crashes if Mesa's was loaded first
     # Mesa's software renderer would start a thread per core for every environment. There are about as many environments
-    # as cores, so rendering in the calling thread is faster.
+    # as cores, so rendering in one thread is faster.
     os.environ.setdefault("LP_NUM_THREADS", "0")
     opengl = importlib.import_module(f"mujoco.{backend}")
-    # `Offscreen.close` frees it. MuJoCo's finalizer fails on one that did not start, and with OSMesa at Python's exit.
-    opengl.GLContext.__del__ = lambda context: None
+    # `Offscreen` frees it. MuJoCo's finalizer fails on one that did not start, and with OSMesa at Python's exit.
+    make_context = type("GLContext", (opengl.GLContext,), {"__del__": lambda context: None})
     is_first = backend == "egl" and opengl.EGL_DISPLAY is None  # a process keeps its first display
     if is_first and "MUJOCO_EGL_DEVICE_ID" not in os.environ and (gpu := training_device()):
         with contextlib.suppress(Exception), mock.patch.dict(os.environ, MUJOCO_EGL_DEVICE_ID=gpu):
-            return opengl.GLContext(size, size)
+            return make_context(size, size)
         opengl.EGL_DISPLAY = None  # which did not start
-    return opengl.GLContext(size, size)
+    return make_context(size, size)
 
 
 def opengl_advice() -> str:
@@ -104,7 +122,7 @@ def describe_renderer() -> str:
 class Offscreen:
     """Draws models of one physics, as one camera sees them; the model called "mask" as segments.
 
-    A process may have several: call `gl.make_current()` before drawing.
+    Whatever draws must run within `thread.call`. `renderer` is the name of what renders.
     Raises `UserError` with the packages to install if OpenGL cannot start.
     """
 
@@ -132,18 +150,30 @@ class Offscreen:
         self._pixels = {name: np.empty((side, side, 3), np.uint8) for name, side in sizes.items()}
         self._view = view
         self._visual_option = mujoco.MjvOption()
+        self.thread = RenderThread()
+        with ENVIRON_LOCK:
+            self.thread.call(lambda: self._start(sizes))
+        self.scenes = {name: self._make_scene(model, name == MASK) for name, model in models.items()}
+        atexit.register(self.thread.stop)  # before the exit handlers that OpenGL's bindings may have registered
+
+    def _start(self, sizes: dict[str, int]) -> None:
         backend = opengl_backend()
         try:
-            self.gl = start_opengl(backend, size)
-            self.gl.make_current()
-            self.contexts = {name: self._make_context(models[name], side, name == MASK) for name, side in sizes.items()}
+            gl = start_opengl(backend, self._size)
+            self.thread.cleanup.callback(gl.free)
+            gl.make_current()
+            self.contexts = {}
+            for name, side in sizes.items():
+                self.contexts[name] = self._make_context(self.models[name], side, name == MASK)
+                self.thread.cleanup.callback(self.contexts[name].free)
         except Exception as error:  # the bindings raise anything from AttributeError to their own GLError
             cause = " ".join(str(error).split())
             raise UserError(
                 f"OpenGL cannot start for rendering with MUJOCO_GL={backend}: {opengl_advice()} ({cause})"
             ) from error
-        self.scenes = {name: self._make_scene(model, name == MASK) for name, model in models.items()}
-        atexit.register(self.close)  # before the OpenGL bindings shut down, which have just registered that
+        self.renderer = describe_renderer()
+        if backend == "egl":  # MuJoCo would end the display at exit, before dm_control has freed its contexts on it
+            atexit.unregister(sys.modules["mujoco.egl"].EGL.eglTerminate)
 
     def _make_context(self, model: mujoco.MjModel, size: int, masks: bool) -> mujoco.MjrContext:
         model = copy.copy(model)  # the settings are those of the context alone
@@ -172,7 +202,6 @@ class Offscreen:
 
     def update_terrain(self) -> None:
         """Takes over the height fields, which a reset may have changed."""
-        self.gl.make_current()
         for name, model in self.models.items():
             for number in range(model.nhfield):
                 mujoco.mjr_uploadHField(model, self.contexts[name], number)
@@ -238,8 +267,5 @@ class Offscreen:
 
     def close(self) -> None:
         """Free the OpenGL context and all in it."""
-        atexit.unregister(self.close)
-        self.gl.make_current()
-        for context in self.contexts.values():
-            context.free()
-        self.gl.free()
+        atexit.unregister(self.thread.stop)
+        self.thread.stop()

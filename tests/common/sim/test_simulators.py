@@ -6,7 +6,6 @@ import contextlib
 import functools
 import hashlib
 import http.server
-import importlib
 import os
 import pickle
 import shutil
@@ -129,7 +128,7 @@ def test_the_object_mask_is_what_joints_move_beside_the_robots(name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["cheetah-run", "humanoid-walk"])
-def test_physics_and_clean_render_are_those_of_the_control_suite(name, monkeypatch):
+def test_physics_and_clean_render_are_those_of_the_control_suite(name):
     from dm_control import suite
 
     env = make_env(name, renders=("clean",))
@@ -147,8 +146,6 @@ def test_physics_and_clean_render_are_those_of_the_control_suite(name, monkeypat
             observation, reward, *_ = env.step(action)
         assert reward == time_step.reward
 
-    # The program imports mujoco without OpenGL, so its own renderer lacks that.
-    monkeypatch.setattr(mujoco.gl_context, "GLContext", importlib.import_module("mujoco.egl").GLContext, raising=False)
     with mujoco.Renderer(env.model, 64, 64) as renderer:
         renderer.update_scene(env.data, 0)
         assert np.array_equal(renderer.render(), observation["clean/observation"])
@@ -299,9 +296,11 @@ def test_davis_is_downloaded_whole_and_its_lists_decide(tmp_path, server, monkey
         names(config)
     archive = shutil.make_archive(str(web / "davis"), "zip", tmp_path, "DAVIS")
     content = Path(archive).read_bytes()
-    Path(archive).write_bytes(content[: len(content) // 2])
-    with pytest.raises(UserError, match="download failed"):
-        names(config)
+    monkeypatch.setattr(distractors, "DAVIS_SHA256", hashlib.sha256(content).hexdigest())
+    for other in (content[: len(content) // 2], content + b"\0"):  # the second is a sound archive too
+        Path(archive).write_bytes(other)
+        with pytest.raises(UserError, match=r"download failed.*SHA-256"):
+            names(config)
     assert [path.name for path in (tmp_path / "data").iterdir()] == [".DAVIS.lock"]
     Path(archive).write_bytes(content)
     assert names(config, "cheetah-run") == ["a", "b", "c", "d"]  # the Control Suite's four
