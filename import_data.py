@@ -24,7 +24,7 @@ from common import locks
 from common.arguments import parse_flags, validate_args
 from common.cli import UserError, keep_settings, refuse_pointer
 from common.tasks import TASKS
-from lamtools.importers import adding, content, identity, left_out, pixels, resume
+from lamtools.importers import adding, content, identity, left_out, pixels, repeats, resume
 from lamtools.importers.arrays import Arrays, read_arrays
 from lamtools.importers.authors import (
     Authors,
@@ -51,8 +51,10 @@ def read(args: Videos | Lerobot | Arrays, only_frames: bool = False) -> list[Rec
         args = replace(args, action="none", actions=None) if only_frames else args
         recordings = read_lerobot(args) if isinstance(args, Lerobot) else read_arrays(args)
     content.report_fit(recordings, args)
-    if not (args.data_dir / args.name / "meta.json").exists() or args.add:  # a begun import has passed this check
-        content.check_repeats(recordings, args)
+    if args.uneven_steps != "keep":
+        recordings = recordings if only_frames else repeats.without_frozen(recordings)  # a second view may rest
+        if not (args.data_dir / args.name / "meta.json").exists() or args.add:  # a begun import has passed this check
+            repeats.check_repeats(recordings, args)
     if not args.second_camera:
         return recordings
     seconds = read(replace(args, camera=args.second_camera, second_camera=None), only_frames=True)

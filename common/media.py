@@ -50,6 +50,11 @@ def naming(path: Path) -> Iterator[None]:
 # --- folders ---
 
 
+def in_both_cases(suffixes: tuple[str, ...]) -> tuple[str, ...]:
+    """Data loggers and cameras write their suffixes in upper case."""
+    return (*suffixes, *map(str.upper, suffixes))
+
+
 def natural_order(path: Path) -> list[str | int]:
     """A key to sort by: frame2 comes before frame10."""
     return [int(part) if part.isdecimal() else part for part in re.split(r"(\d+)", path.stem)]

@@ -22,7 +22,7 @@ from lamtools.importers.tables import MAX_COLUMNS, MISSING, NUMBER, Table, colum
 from lamtools.recordings.sources import unescaped
 
 INDEX = re.compile(r"|unnamed_0|i|id|idx|index|(frame|row|sample|step|time_?step)s?_?(id|idx|index|no|nr|num|number)?")
-END_FLAG = r"(is_|ep_|episode_)?(done|terminal|(termin|trunc)at(ed|ion)|timeout)s?|is_(first|last)"
+END_FLAG = r"(is_|ep_|episode_)?(done|terminal|(termin|trunc)at(ed|ion)|timeout)s?|is_(first|last)|step_type"
 EPISODE = r"(ep|episode|traj|trajectory)(_?(id|idx|index|no|nr|num|number|end|start|len|length)s?)?"
 OTHER = re.compile(
     r"(task|trial)(_?(id|idx|index|no|nr|num|number))?|seed|date|datetime|file_?(name)?|image|path"

@@ -48,6 +48,7 @@ def with_settings_of(folder: Path, meta: Meta, args: Source) -> Source:
     if (kind := resume.source_kind(meta)) == resume.source_kind(vars(args)):  # these describe a source's files
         defaults["pixel_range"] = meta.get("pixel_range") and tuple(meta["pixel_range"])
         defaults["skip_frames"] = meta.get("skip_frames")
+        defaults["uneven_steps"] = meta.get("uneven_steps")
         if args.actions or kind != "videos":
             defaults["action_shift"] = meta.get("action_shift")
         if args.actions and args.time_column != "none":

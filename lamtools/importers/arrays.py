@@ -27,12 +27,12 @@ from lamtools.importers.folders import MAX_CAMERAS, report_unused
 from lamtools.importers.layouts import Layout
 from lamtools.importers.left_out import ChoiceError, skipping, some_of
 from lamtools.importers.pixels import as_upright_rgb, frame_fingerprint
-from lamtools.importers.recordings import SPLITS, UNLISTED, Recording, Settings, with_stated_splits
+from lamtools.importers.recordings import SPLITS, Recording, Settings
+from lamtools.importers.splits import UNLISTED, named_splits, splits_by_path, with_stated_splits
 from lamtools.importers.stores import Entry, choose_actions, choose_camera
 
 MAX_LISTED = 12
 MAX_STACK = 32  # frames
-FILTER_KEYS = {"mask/train": "train", "mask/valid": "test"}  # robomimic's splits
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -183,8 +183,10 @@ def demos_in_file(path: Path, name: str, file: Any, args: Arrays) -> list[Demo]:
     for one in along_episode_axis(whole, file, args.episode_axis) or [whole]:
         demos += demos_by_pattern(one, args.frames, args.action) if args.frames else demos_by_layout(one, args.camera)
     demos.sort(key=lambda demo: [media.natural_order(Path(part)) for part in (*demo.group.split("/"), *demo.stars)])
-    if FILTER_KEYS.keys() <= entries.keys():
-        splits = {f"data/{demo}": split for key, split in FILTER_KEYS.items() for demo in file[key].asstr()[:]}
+    filters = {key: named_splits([key.removeprefix("mask/")]) for key in entries if key.startswith("mask/")}
+    keys = [(key, split) for split in SPLITS for key, named in filters.items() if split in named]  # robomimic's
+    if {split for _, split in keys} == {*SPLITS}:
+        splits = {f"data/{demo}": split for key, split in keys for demo in file[key].asstr()[:]}
         for demo in demos:
             demo.split = splits.get(demo.group, UNLISTED)
     return demos or [whole]
@@ -278,10 +280,15 @@ def find_demos(source: Path, args: Arrays) -> list[Demo]:
         for path in tqdm(paths, "looking at files", disable=None)
         for demo in list_demos(path, str(path.relative_to(source)), args)
     ]
-    demos = of_one_layout(demos, args)
-    if {demo.name.partition("/")[0] for demo in demos} == {*SPLITS}:
-        for demo in demos:
-            demo.split = demo.name.partition("/")[0]
+    return of_one_layout(demos, args)
+
+
+def with_splits(demos: list[Demo], args: Arrays) -> list[Demo]:
+    """Gives those that their file assigns to no split the one that their path states."""
+    unassigned = [demo for demo in demos if not demo.split]
+    paths = [Path(demo.path.relative_to(args.folder), demo.group, *demo.stars).as_posix() for demo in unassigned]
+    for demo, split in zip(unassigned, splits_by_path(paths, args)):
+        demo.split = split
     return demos
 
 
@@ -397,9 +404,22 @@ def as_recording(demo: Demo, camera: str, features: list[str], args: Arrays) -> 
     )
 
 
+def check_placeholders(recordings: list[Recording]) -> None:
+    """Refuses actions that are zero at every first frame and hardly anywhere else, as those that led to a frame are."""
+    resting = [(one.action == 0).all(axis=1) for one in recordings if one.is_labelled and len(one.action) > 2]
+    if resting and all(rows[0] for rows in resting):
+        later = np.concatenate([rows[1:-1] for rows in resting])
+        by_chance = ((later.sum() + 1) / (len(later) + 1)) ** len(resting)
+        if by_chance < 0.01 and not all(rows[1] for rows in resting):  # an agent that starts at rest stays so longer
+            raise UserError(
+                f"{recordings[0].clip}: every episode's first action is zero, which may be a placeholder; add "
+                "--action-shift 1 if row t led to frame t, or --action-shift 0 if it leads from frame t"
+            )
+
+
 def read_arrays(args: Arrays) -> list[Recording]:
     chosen = args.episode_range()
-    demos = find_demos(args.folder, args)[chosen.start : chosen.stop]
+    demos = with_splits(find_demos(args.folder, args), args)[chosen.start : chosen.stop]
     if not demos:
         return []
     check_pickles(demos, args)
@@ -419,6 +439,8 @@ def read_arrays(args: Arrays) -> list[Recording]:
     for demo in demos:
         with skipping(demo.path, demo.name):
             recordings.append(as_recording(demo, camera, features, args))
+    if args.action_shift is None and all(demo.layout.name == "unknown" for demo in demos):
+        check_placeholders(recordings)
     recordings = as_upright_rgb(with_stated_splits(recordings, args), args)
     if args.actions and recordings:
         add_actions(recordings, args.actions, args)

@@ -20,11 +20,11 @@ from common.cli import UserError
 from lamtools.importers.actions import CHOOSE, is_finite
 from lamtools.importers.left_out import some_of
 from lamtools.importers.recordings import Recording, Settings, without_broken
+from lamtools.importers.rotations import TURNS, align_quaternions, check_rotation_vectors
 from lamtools.importers.tables import column_name
 
 PERCENTILES = (0.1, 99.9)  # of a continuous column in the train split; they become -1 and 1
 MAX_ONE_HOT_BYTES = 1e9
-TURNS = (math.tau, 360.0)
 FEW_LEVELS = 5  # that an idle encoder flickers between
 FEW_IDS = 32
 FORM = f"COLUMN=KIND ({', '.join(KINDS)}), COLUMN=MERGE ({', '.join(MERGES)}), COLUMN=LOW:HIGH, or several with commas"
@@ -118,12 +118,13 @@ def wraps_around(parts: list[np.ndarray]) -> bool:
     turn = high - low
     if np.ptp(values) < 0.9 * turn or values.min() < low - 0.01 * turn or values.max() > high + 0.01 * turn:
         return False
-    if np.diff(np.unique(values)).max() > turn / 2:  # it stays near the seam, if on one side in each recording
-        parts = [values]
     steps = np.concatenate([abs(np.diff(part)) for part in parts])
     across_seam = abs(turn - steps[steps > turn / 2])
+    if not len(across_seam):  # it may stay near the seam, on one side in each recording
+        hole = np.diff(np.unique(values)).max()
+        return hole > turn / 2 and turn - np.ptp(values) < np.ptp(values) - hole + 0.001 * turn
     ordinary = np.percentile(np.append(steps[steps <= turn / 2], 0), 95)
-    return len(across_seam) > 0 and ordinary < turn / 4 and np.median(across_seam) < 3 * ordinary + 0.001 * turn
+    return ordinary < turn / 4 and np.median(across_seam) < 3 * ordinary + 0.001 * turn
 
 
 def infer_kind(parts: list[np.ndarray], widest: float) -> str:
@@ -363,49 +364,6 @@ def unify_spelling(parts: list[np.ndarray], name: str, known: tuple[float | str,
             part[:] = [changes.get(word, word) for word in part]
 
 
-def find_quaternions(parts: list[np.ndarray], is_candidate: np.ndarray) -> list[slice]:
-    """The groups of four adjacent columns that have a length of 1 and, but for their sign, turn smoothly."""
-    if len(is_candidate) < 4:
-        return []
-    rows = np.concatenate([part[:: 1 + len(part) // 20] for part in parts])
-    squares = np.where(is_candidate, rows, np.nan).astype(np.float64) ** 2
-    errors = abs(np.lib.stride_tricks.sliding_window_view(squares, 4, axis=1).sum(axis=2) - 1).max(axis=0)
-    found = []
-    is_free = is_candidate.copy()
-    for first in sorted(np.flatnonzero(errors < 0.02), key=errors.__getitem__):
-        group = slice(first, first + 4)
-        series = [part[:, group].astype(np.float64) for part in parts]
-        turns = np.concatenate([abs((one[1:] * one[:-1]).sum(axis=1)) for one in series])
-        are_keys = all((one % 1 == 0).all() for one in series)
-        if is_free[group].all() and not are_keys and (turns > 0.9).sum() > 0.95 * len(turns):
-            found.append(group)
-            is_free[group] = False
-    return found
-
-
-def align_quaternions(
-    parts: list[np.ndarray], names: list[str], is_candidate: np.ndarray, fixed: Sequence[Column]
-) -> None:
-    """q and -q are one rotation. Picks the signs, in place, so that no recording jumps or mirrors the others."""
-    for group in find_quaternions(parts, is_candidate):
-        series = [part[:, group].astype(np.float64) for part in parts]
-        rows = np.concatenate(series)
-        usual = np.linalg.eigh(rows.T @ rows)[1][:, -1]
-        side = [column.low + column.high for column in fixed[group]] if fixed else rows.sum(axis=0)
-        usual = usual if usual @ side >= 0 else -usual
-        flipped = 0
-        for part, one in zip(parts, series):
-            signs = np.cumprod([1, *np.where((one[1:] * one[:-1]).sum(axis=1) < 0, -1, 1)])
-            signs = signs if signs @ one @ usual >= 0 else -signs
-            part[:, group] *= signs[:, None]
-            flipped += (signs < 0).sum()
-        if flipped:
-            print(
-                f"actions: {', '.join(names[group])} are a quaternion, whose sign is changed in {flipped:,} rows so "
-                f"that it does not jump; --action-kinds '{names[group][0]}=continuous' keeps the signs"
-            )
-
-
 def with_columns(recordings: list[Recording], args: Settings) -> list[Recording]:
     """Copies of the recordings without the columns that hold no actions, and with the kinds of the others."""
     fixed = args.inherited.columns
@@ -444,6 +402,7 @@ def with_columns(recordings: list[Recording], args: Settings) -> list[Recording]
     for place in np.flatnonzero(words[places] & inferred).tolist():
         unify_spelling([used(one)[:, place] for one in labelled], names[place], fixed[place].values if fixed else ())
     align_quaternions([*map(used, labelled)], names, ~words[places] & inferred, fixed)
+    check_rotation_vectors([*map(used, labelled)], names, ~words[places] & inferred, fixed)
     if not fixed:
         actions = [one.action for one in labelled]
         lengths = [len(used(one)) for one in labelled]

@@ -14,8 +14,9 @@ from common.cli import UserError
 from lamtools.importers import actions, masks
 from lamtools.importers.actions import CHOOSE
 from lamtools.importers.left_out import some_of
-from lamtools.importers.recordings import SPLITS, Recording, Settings
+from lamtools.importers.recordings import Recording, Settings
 from lamtools.importers.sources import INDEX, Exported, read_index, table_stem
+from lamtools.importers.splits import named_splits
 from lamtools.importers.stores import is_dataset
 from lamtools.recordings.sources import file_stem
 
@@ -24,9 +25,9 @@ def find_companion(folder: Path, clip: Path, root: Path, suffixes: tuple[str, ..
     """The masks or actions of a clip. Those of take0/colors may also be named take0, and of a.mp4 also a.mp4.csv."""
     whole = clip.relative_to(root)
     name = whole if clip.is_dir() else whole.with_suffix("")
-    parents = [parent for parent in name.parents[:-1] if parent.name not in SPLITS]
+    parents = [parent for parent in name.parents[:-1] if not named_splits([parent.name])]
     for candidate in (whole, name, *parents):
-        for path in (folder / f"{candidate}{suffix}" for suffix in suffixes):
+        for path in (folder / f"{candidate}{suffix}" for suffix in media.in_both_cases(suffixes)):
             if path != clip and path.exists() and (candidate == name or path.is_file() or media.image_files(path)):
                 return path
     return None
@@ -69,7 +70,7 @@ def table_by_name(folder: Path, recording: Recording, root: Path) -> Path | None
     if recording.clip == root / recording.name and recording.clip != root:
         if path := find_companion(folder, recording.clip, root, actions.SUFFIXES):
             return path
-    paths = (folder / f"{table_stem(recording.name)}{suffix}" for suffix in actions.SUFFIXES)
+    paths = (folder / f"{table_stem(recording.name)}{suffix}" for suffix in media.in_both_cases(actions.SUFFIXES))
     return next((path for path in paths if path.is_file()), None)
 
 

@@ -1,4 +1,4 @@
-"""Finds misreads that only the frames reveal: a crop that loses the agent, repeats, resets, dark frames, stacks."""
+"""Finds misreads that only the frames reveal: a crop that loses the agent, resets, dark frames, stacks."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import contextlib
 import itertools
 import math
 from pathlib import Path
-from statistics import mode
 
 import numpy as np
 from PIL import Image
@@ -23,7 +22,6 @@ STILL, MOVED = 6, 24  # levels by which most pixels of a fixed camera change at 
 MAX_LOST = {"agent's masks": 0.05, "motion": 0.15}
 JUMP = 2.5  # times the change in an ordinary transition
 NEAR = 4  # transitions on each side of a jump that must be ordinary
-MAX_REPEATS = 8  # a picture that stays for more frames is a pause
 DARK, BLACK = 0.6, 0.05  # of the brightness of the frames around, and of all frames
 
 
@@ -71,37 +69,6 @@ def report_fit(recordings: list[Recording], args: Settings) -> None:
             f"warning: the center crop cuts off {share:.0%} of the {what}, as in {max(lost, key=lost.__getitem__)}"
             f"{camera}; to keep whole frames, import under another --name with --fit pad or --fit squash"
         )
-
-
-def picture_durations(recording: Recording) -> list[int]:
-    """For how many frames each picture stays while the scene moves, in the middle of a recording."""
-    first = max(0, len(recording.frames) // 2 - 24)
-    frames = recording.read_frames(np.arange(first, min(first + 48, len(recording.frames))))
-    peaks = abs(np.diff([*map(thumbnail, frames)], axis=0)).max((1, 2, 3))
-    return [
-        int(after - before)
-        for before, after in itertools.pairwise(np.flatnonzero(peaks > np.maximum(MOVED, peaks.max() / 4)))
-        if after - before <= MAX_REPEATS and (4 * peaks[before + 1 : after] < min(peaks[[before, after]])).all()
-    ]
-
-
-def check_repeats(recordings: list[Recording], args: Settings) -> None:
-    """Refuses recordings that show each picture several times. Irregular repeats may be pauses, and get a warning."""
-    recordings = [recording for recording in recordings if len(recording.frames) > 1]
-    durations = []
-    for recording in recordings[:: math.ceil(len(recordings) / SAMPLES) or 1]:
-        with contextlib.suppress(UserError):  # reported when the recording is written
-            durations += picture_durations(recording)
-    if len(durations) < 10:
-        return
-    stride = 1 / (args.fps * (recordings[0].period or 1)) if args.fps else args.stride or 1
-    if (share := 1 - stride / np.mean(durations)) < 0.2:
-        return
-    usual = mode(durations)
-    problem = f"{share:.0%} of the sampled frames of {vars(args)['folder']} repeat the one before while the scene moves"
-    if usual > 1 and durations.count(usual) > 0.8 * len(durations) and not args.fps and not args.stride:
-        raise UserError(f"{problem}; --stride {usual} takes each picture once, and --stride 1 keeps the repeats")
-    print(f"warning: {problem}; if the camera was slower than its recorder, import at the camera's rate with --fps")
 
 
 def cell_means(frames: np.ndarray, start: int, stop: int) -> np.ndarray:

@@ -3,86 +3,21 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
 import numpy as np
 
-from common import media
 from common.cli import UserError
 from lamtools.importers import left_out
 from lamtools.importers.clock import RESTS
 from lamtools.importers.columns import parse_overrides, with_columns
 from lamtools.importers.left_out import some_of
 from lamtools.importers.recordings import SPLITS, Log, Recording, Settings
+from lamtools.importers.time_step import frames_at_rate, thinning
 
-SAME_STEP = 0.1  # the share by which the time steps within a dataset may differ
-MAX_THINNING = 4  # a recording that is slower still is rather a stray one than the rate of the dataset
 MIN_EXPLAINED = 0.9  # of the variance of a transition's mean action, by its last row
-
-# --- the time step ---
-
-
-def clock_ticks(times: np.ndarray) -> np.ndarray | None:
-    """The tick of a steady clock at which each frame was taken, despite jitter and drops. None if the rate varies."""
-    ticks = np.arange(len(times))
-    period, start = np.polyfit(ticks, times, 1)
-    gaps = np.diff(times)
-    if abs(times - start - period * ticks).max() < 0.5 * period and gaps.max() < 1.7 * np.median(gaps):
-        return ticks
-    steps = np.round(gaps / np.median(gaps)).clip(min=1)
-    period = gaps.sum() / steps.sum()
-    errors = gaps / period - steps
-    # Unlike jitter, a change of rate gives runs of errors with the same sign.
-    if np.percentile(abs(errors), 90) > 0.4 or errors[1:] @ errors[:-1] > errors @ errors / 2:
-        return None
-    return np.append(0, np.cumsum(steps))
-
-
-def frames_at_rate(recording: Recording, fps: float) -> np.ndarray:
-    """Indices of the frames on display every 1/fps seconds. Where a variable rate pauses, none is taken twice."""
-    times = recording.times
-    if len(times) < 2:
-        return np.arange(len(times))
-    period = np.median(np.diff(times))
-    if period <= 0:
-        raise UserError(f"{recording.clip}: most frames share their timestamps; use --stride instead of --fps")
-    if (ticks := clock_ticks(times)) is not None:
-        mean_period = (times[-1] - times[0]) / ticks[-1]
-        jitter = abs(np.diff(times) - np.diff(ticks) * mean_period).max()
-        stride = round(1 / (fps * mean_period))
-        tolerance = 0.01 + 2 * jitter / (times[-1] - times[0])  # the rate of a short clip is less certain
-        if jitter > 0.001 and stride and abs(stride * mean_period * fps - 1) < tolerance:  # more than rounding to ms
-            return np.unique(np.searchsorted(ticks, np.arange(0, ticks[-1] + 1, stride), "right") - 1)
-        period = min(period, mean_period)
-    if fps * period > 1.01:
-        raise UserError(f"{recording.clip} has {1 / period:.4g} frames per second, fewer than --fps {fps:g}")
-    beats = np.arange(times[0], times[-1] + media.SAME_TIME, 1 / fps)
-    return np.unique(np.searchsorted(times, beats + media.SAME_TIME, "right") - 1)
-
-
-def thinning(recordings: list[Recording], args: Settings) -> list[int]:
-    """For each recording, the factor by which it is too fast for the slowest one, or for the dataset that it joins.
-
-    UserError if that is no whole number, since some of its transitions would then be longer than others.
-    """
-    dataset_step = args.inherited.time_step
-    steps = [1 / args.fps if args.fps else one.period * (args.stride or 1) for one in recordings]
-    step = dataset_step or max(steps)
-    slowest = args.data_dir / args.name if dataset_step else recordings[steps.index(step)].clip
-    factors = [max(round(step / own), 1) if own else 1 for own in steps]
-    for recording, own, factor in zip(recordings, steps, factors):
-        limit = 1 if args.fps else np.inf if dataset_step else MAX_THINNING
-        if own and (abs(factor * own / step - 1) > SAME_STEP or factor > limit):
-            can_join = not dataset_step or recording.period < (1 + SAME_STEP) * step
-            raise UserError(
-                f"{recording.clip} gives {1 / own:.4g} frames per second and {slowest} {1 / step:.4g}, but a dataset "
-                f"has one time step; {f'take --fps {1 / step:.4g}, or ' if can_join else ''}import them apart"
-            )
-    if faster := [recording.name for recording, factor in zip(recordings, factors) if factor > 1]:
-        print(f"frames of {some_of(faster)} are skipped, so that all recordings have {1 / step:.4g} per second (--fps)")
-    return factors
-
 
 # --- cutting ---
 
@@ -139,10 +74,12 @@ def check_action_frames(recording: Recording, kept: np.ndarray, episode: np.ndar
         )
 
 
-def cut(recording: Recording, args: Settings) -> list[Recording]:
+def cut(
+    recording: Recording, args: Settings, at_rate: Callable[[np.ndarray, float], np.ndarray] = frames_at_rate
+) -> list[Recording]:
     """The episodes of a recording, at --fps and of --clip-seconds. Each has T actions; the last one leads out of it."""
     times, action = recording.times, recording.action
-    kept = frames_at_rate(recording, args.fps) if args.fps else np.arange(0, len(times), args.stride or 1)
+    kept = at_rate(times, args.fps) if args.fps else np.arange(0, len(times), args.stride or 1)
     kept = kept[kept >= (args.skip_frames or 0)]
     if len(kept) < 2:
         return []

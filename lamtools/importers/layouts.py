@@ -17,6 +17,7 @@ from lamtools.importers.stores import Entry
 ALOHA_FPS = 50  # a constant of its recorder, which the files do not store
 ACTION_KEY = re.compile(r"(.*[/_.])?(act|action|control|ctrl|command|cmd)s?([/_.].*)?", re.IGNORECASE)
 END_KEY = re.compile(f"{END_FLAG}|{EPISODE}")
+FIRST_STEP, LAST_STEP = 0, 2  # dm_env's step types
 MEANINGS = ("last", "first", "next", "ids", "ends", "starts", "lengths")
 
 
@@ -46,8 +47,9 @@ def is_bare(file: Any) -> bool:
 
 
 def has_dummy_action(file: Any) -> bool:
-    """Whether zeros stand beside the first frame, as they do where each action is stored with the frame it led to."""
-    return not np.any(file["action"][:1])
+    """Whether zeros stand beside each first frame, as they do where an action is stored with the frame it led to."""
+    firsts = np.flatnonzero(np.ravel(file["step_type"][:]) == FIRST_STEP) if "step_type" in file else [0]
+    return not np.any(np.nan_to_num(file["action"][:][firsts]))
 
 
 def is_drq(file: Any) -> bool:
@@ -75,7 +77,15 @@ LAYOUTS = (  # the first that fits is taken
         marks=("joint_action/vector",),
     ),
     # The next three store each action with the frame that it led to.
-    Layout("V-D4RL", "observation", None, action_shift=1, ends="step_type:last", marks=("action", "step_type")),
+    Layout(
+        "V-D4RL",
+        "observation",
+        None,
+        action_shift=1,
+        ends="step_type:last",
+        marks=("action", "step_type"),
+        check=has_dummy_action,
+    ),
     Layout("V-D4RL npz", "image", None, action_shift=1, marks=("action", "discount"), check=has_dummy_action),
     Layout("DrQ", "observation", None, action_shift=1, marks=("observation", "action"), check=is_drq),
     Layout("LAPO's Procgen", "obs", None, actions="ta", ends="done:last", marks=("ta", "done")),
@@ -131,6 +141,8 @@ def only_action(keys: list[str]) -> str | None:
 
 def infer_meaning(key: str, values: np.ndarray, frames: int) -> str:
     """How an array tells where episodes end: one of MEANINGS."""
+    if key.endswith("step_type"):
+        return "last"
     if len(values) >= frames - 1:
         if np.isin(values, (0, 1)).all() and not re.search(r"(?<![a-z])(id|idx|index|ep|episode)s?$", key):
             return "first" if re.search("first|start", key) else "last"
@@ -149,8 +161,9 @@ def episode_starts(key: str, meaning: str, values: np.ndarray, frames: int) -> n
             raise ValueError(f"{key} has {len(values)} rows for {frames} frames")
         if meaning == "ids":
             return np.flatnonzero(values[1:] != values[:-1]) + 1
-        marked = values == 2 if key.endswith("step_type") else values != 0  # dm_env's LAST
-        return np.minimum(np.flatnonzero(marked) + {"first": 0, "last": 1, "next": 2}[meaning], frames)
+        if key.endswith("step_type"):  # an episode that was cut short has no last step
+            values = (values == LAST_STEP) | np.append(values[1:] == FIRST_STEP, False)
+        return np.minimum(np.flatnonzero(values) + {"first": 0, "last": 1, "next": 2}[meaning], frames)
     starts = np.cumsum(values, dtype=np.int64) if meaning == "lengths" else values.astype(np.int64)
     fits = 0 <= starts[0] and starts[-1] < frames if meaning == "starts" else starts[-1] == frames
     if not fits or (np.diff(starts) < 0).any():

@@ -25,9 +25,11 @@ from lamtools.importers.actions import Actions, by_position, join_arrays
 from lamtools.importers.companions import add_actions
 from lamtools.importers.left_out import ChoiceError, skipping, some_of
 from lamtools.importers.pixels import as_upright_rgb, packet_fingerprint, video_frames
-from lamtools.importers.recordings import UNLISTED, Recording, Settings, with_stated_splits
-from lamtools.importers.stores import choose_actions, choose_camera, decode_image, refuse_unsupported
+from lamtools.importers.recordings import Recording, Settings
+from lamtools.importers.splits import UNLISTED, with_stated_splits
+from lamtools.importers.stores import USE_PARQUET, choose_actions, choose_camera, decode_image, refuse_unsupported
 
+REVISIONS = ("v3.0", "v2.1", "v2.0", None)  # LeRobot reads the tag of its format; the main branch may be ahead of it
 MAX_TASKS = 10  # that are listed
 HELD_OUT = re.compile(r"(val|test|eval|dev).*", re.IGNORECASE)  # names of splits
 ORDER_COLUMNS = ("frame_index", "index", "timestamp")  # the first one that a table has orders an episode's rows
@@ -47,29 +49,41 @@ class Lerobot(Settings):
     """the tasks to import, by their text, with wildcards; None: all"""
 
 
-def fetch(folder: str, files: list[str]) -> Path:
-    """The folder of a data set. Of one on the hub, it then holds these files."""
+def fetch(folder: str, files: list[str], revisions: Sequence[str | None] = REVISIONS) -> tuple[Path, str | None]:
+    """The folder of a dataset. One on the hub then holds these files, of the first of `revisions` that it has."""
     if Path(folder).is_dir():
-        return Path(folder)
+        return Path(folder), None
     if Path(folder).is_file():
         refuse_unsupported(Path(folder))
-    from huggingface_hub import snapshot_download  # only here: it takes a while
+    from huggingface_hub import errors, snapshot_download  # only here: it takes a while
 
+    download = functools.partial(snapshot_download, folder, repo_type="dataset", allow_patterns=files)
     with media.naming(Path(folder)):
-        return Path(snapshot_download(folder, repo_type="dataset", allow_patterns=files))
+        for revision in revisions[:-1]:
+            with contextlib.suppress(errors.RevisionNotFoundError, errors.LocalEntryNotFoundError):  # or offline
+                return Path(download(revision=revision)), revision
+        return Path(download(revision=revisions[-1])), revisions[-1]
+
+
+def is_depth_map(feature: dict[str, Any]) -> bool:
+    details = (feature.get("video_info") or {}) | (feature.get("info") or {})
+    return bool(details.get("is_depth_map") or details.get("video.is_depth_map"))
 
 
 def read_info(root: Path) -> dict[str, Any]:
-    """meta/info.json, with each feature reduced to its dtype, and the names of its columns under `names`."""
-    if not (root / "meta/info.json").exists():
+    """meta/info.json, with each feature reduced to its dtype, and with `names` of their columns and `depth_maps`."""
+    if not (root / "meta/info.json").exists() or not (root / "data").exists():
         refuse_unsupported(root)
     with media.naming(root / "meta/info.json"):
         info = read_json(root / "meta/info.json")
         if missing := [key for key in ("codebase_version", "fps", "features") if not info.get(key)]:
             raise ValueError(f"it has no {missing[0]}; LeRobot v2 and v3 are supported")
+        if (storage := str(info.get("storage_format") or "lerobot")) != "lerobot":
+            raise UserError(f"{root} has LeRobot's {storage.title()} storage, {USE_PARQUET}")
+        depth_maps = [name for name, feature in info["features"].items() if is_depth_map(feature)]
         names = {name: flat_names(feature.get("names")) for name, feature in info["features"].items()}
         dtypes = {name: feature["dtype"] for name, feature in info["features"].items()}
-        return info | {"features": dtypes, "names": names}
+        return info | {"features": dtypes, "names": names, "depth_maps": depth_maps}
 
 
 def flat_names(names: Any) -> list[str]:
@@ -327,11 +341,16 @@ def table_frames(root: Path, camera: str, places: list[tuple[Path, int]], number
 
 def read_lerobot(args: Lerobot) -> list[Recording]:
     chosen = args.episode_range()
-    root = fetch(args.folder, ["meta/*"])
+    root, revision = fetch(args.folder, ["meta/*"])
+    if revision:
+        print(f"{args.folder}: reading the tag {revision}")
     info = read_info(root)
     videos = [name for name, dtype in info["features"].items() if dtype == "video"]
     cameras = videos + [name for name, dtype in info["features"].items() if dtype == "image"]
-    camera = choose_camera(args.folder, cameras, args.camera or (videos[0] if len(videos) == 1 else None))
+    colors = [name for name in cameras if name not in info["depth_maps"]]
+    if cameras and not colors and not args.camera:
+        raise UserError(f"{args.folder} has only depth maps; to import one, name it with --camera {cameras[0]}")
+    camera = choose_camera(args.folder, cameras, args.camera or (colors[0] if len(colors) == 1 else None))
     if len(cameras) > 1:
         print(f"camera: {camera}, of {', '.join(cameras)}")
     others = [name for name in info["features"] if name not in cameras]
@@ -345,7 +364,7 @@ def read_lerobot(args: Lerobot) -> list[Recording]:
         for number, entry in listing.items():
             with skipping(root / "meta", f"episode {number}"):
                 files.append(video_name(info, camera, entry))
-    fetch(args.folder, ["data/*", *files])
+    fetch(args.folder, ["data/*", *files], [revision])
     has_all_videos = camera in videos and (Path(args.folder).is_dir() or not (args.episodes or args.task))
     by_name = goes_by_names(root, {*everything}, camera if has_all_videos else None, chosen)
     tables = read_tables(root, features, chosen, by_name)

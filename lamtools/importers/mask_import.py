@@ -61,7 +61,7 @@ def open_shard(folder: Path, dataset: Dataset, number: int, render: str, labels:
     readers = []
     for episode, frames in enumerate(lengths, first):
         stem = folder / dataset.split / render / f"{episode:05d}"
-        path = next((path for path in map(stem.with_suffix, SUFFIXES) if path.exists()), None)
+        path = next((path for path in map(stem.with_suffix, media.in_both_cases(SUFFIXES)) if path.exists()), None)
         if path is None:
             raise UserError(f"neither {stem}.npy nor a folder {stem} is there")
         reader = open_masks(path, frames, labels)

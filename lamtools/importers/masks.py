@@ -53,12 +53,12 @@ class MaskFiles:
             array = open_array(self.path, self.count)
             for done, number in enumerate(numbers, 1):
                 yield from_array(array[number])
-                if done % 16 == 0 and self.path.suffix == ".npy":  # a new map releases the pages read so far
+                if done % 16 == 0 and self.path.suffix.lower() == ".npy":  # a new map releases the pages read so far
                     array = open_array(self.path, self.count)
 
 
 def frame_files(folder: Path) -> list[Path]:
-    return media.image_files(folder) or media.in_frame_order(sorted(folder.glob("[!.]*.npy")))
+    return media.image_files(folder) or media.in_frame_order(sorted(folder.glob("[!.]*.[nN][pP][yY]")))
 
 
 def find_files(path: Path, frames: int | None, camera: str | None) -> MaskFiles:
@@ -76,7 +76,7 @@ def find_files(path: Path, frames: int | None, camera: str | None) -> MaskFiles:
 
 def open_array(path: Path, frames: int | None) -> np.ndarray:
     """With time as the first axis, which is recognised by its length."""
-    if path.suffix == ".npz":
+    if path.suffix.lower() == ".npz":
         with zipfile.ZipFile(path) as archive:
             entries = archive.infolist()
             if len(entries) > 1:
@@ -84,7 +84,7 @@ def open_array(path: Path, frames: int | None) -> np.ndarray:
             if len(entries) != 1 or entries[0].file_size > MAX_NPZ_BYTES:
                 raise ValueError("expected one array of masks, of at most 1 GB; save it as .npy")
             array = np.load(archive.open(entries[0]))
-    elif path.suffix == ".npy":
+    elif path.suffix.lower() == ".npy":
         array = np.load(path, mmap_mode="r")
     else:
         raise ValueError("masks must be a folder of images, such as png, or an .npy or .npz file")
@@ -123,7 +123,7 @@ def from_array(array: np.ndarray) -> Pixels:
 
 def read_file(path: Path) -> Pixels:
     with media.naming(path):
-        if path.suffix == ".npy":
+        if path.suffix.lower() == ".npy":
             return from_array(np.load(path))
         with Image.open(path) as file:
             media.check_resolution(file.height, file.width)

@@ -18,7 +18,8 @@ from tqdm import tqdm
 from common import media
 from common.cli import UserError
 from lamtools.importers.left_out import some_of
-from lamtools.importers.recordings import Reader, Recording, Settings, without_broken
+from lamtools.importers.recordings import KEEP_UNEVEN, Reader, Recording, Settings, without_broken
+from lamtools.importers.time_step import SAME_STEP, divides, other_rate, stride_of
 
 FULL_16_BITS = (0.0, 65535.0)
 DEPTH_RECORDINGS = 50  # from which the range of depth maps is inferred
@@ -264,6 +265,18 @@ def tiled_frames(
     return watch_for_stalls(tiles, first.times[numbers] - first.times[0], views)
 
 
+def check_second_rate(first: Recording, second: Recording, args: Settings) -> None:
+    """Refuses a time step in which the second camera takes no whole number of frames."""
+    if len(first.times) == len(second.times) or not (first.period and second.period) or args.uneven_steps == "keep":
+        return
+    rates = [(len(one.times) - 1) / np.ptp(one.times) for one in (first, second)]
+    if not divides(rates[0] / stride_of(first, args), rates[1], SAME_STEP):
+        raise UserError(
+            f"{second.clip} has {rates[1]:.4g} frames per second and {first.clip} {rates[0]:.4g}, but a dataset has "
+            f"one time step; {other_rate(rates, args)}, or {KEEP_UNEVEN}"
+        )
+
+
 def with_second_camera(recordings: list[Recording], seconds: list[Recording], args: Settings) -> list[Recording]:
     """The first camera's recordings, with its names, times and actions, and with both views in each frame."""
     camera, second_camera = vars(args)["camera"], str(args.second_camera)
@@ -280,6 +293,7 @@ def with_second_camera(recordings: list[Recording], seconds: list[Recording], ar
             counts = f"{len(first.times)} frames, but {second.clip} has {len(second.times)}"
             problems[first.name] = f"{first.clip} has {counts}; both cameras must film the same time"
         else:
+            check_second_rate(first, second, args)
             first = replace(first, read_frames=partial(tiled_frames, first, second, matching, args.size, args.fit))
             del others[second.name]
         tiled.append(first)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -19,7 +19,7 @@ from lamtools.importers import left_out
 from lamtools.importers.masks import Masks
 
 SPLITS = ("train", "test")
-UNLISTED = "unlisted"  # the split of a recording that its source lists in neither
+KEEP_UNEVEN = "--uneven-steps keep imports the frames as they are"
 Shift = Literal[-9, -8, -7, -6, -5, -4, -3, -2, -1, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9]
 Reader = Callable[[np.ndarray], Iterator[np.ndarray]]  # a recording's frames, by their ascending numbers
 
@@ -49,9 +49,12 @@ class Settings:
     second_camera: str | None = None
     """a camera beside --camera, whose view fills the lower half of each frame"""
     fps: float | None = None
-    """frames per second to take; of a folder of images, those that it has. None: the lowest rate among them"""
+    """frames per second to take, which must divide the source's rate; of a folder of images, those that it has. None:
+    the lowest rate among them"""
     stride: int | None = None
     """keep every n-th frame; an alternative to --fps"""
+    uneven_steps: Literal["refuse", "keep"] | None = None
+    """what becomes of recordings whose frames repeat or freeze, or whose frame rate varies; None: refuse"""
     skip_frames: int | None = None
     """drop so many frames, and their actions, from the start of each recording"""
     actions: Path | None = None
@@ -200,14 +203,3 @@ def without_broken(recordings: list[Recording], problem_of: Callable[[Recording]
             raise UserError(problem)
     left_out.report((recording.name, problem) for recording, problem in zip(recordings, problems) if problem)
     return [recording for recording, problem in zip(recordings, problems) if not problem]
-
-
-def with_stated_splits(recordings: list[Recording], args: Settings) -> list[Recording]:
-    """Applies a source's own split, unless --test replaces it or --episodes has left one side empty."""
-    if args.test is None:
-        reason = "the source lists it neither for training nor for validation; --test imports all, with a new split"
-        left_out.report((recording.name, reason) for recording in recordings if recording.split == UNLISTED)
-        recordings = [recording for recording in recordings if recording.split != UNLISTED]
-        if args.add or {*SPLITS} <= {recording.split for recording in recordings}:
-            return recordings
-    return [replace(recording, split=None) for recording in recordings]

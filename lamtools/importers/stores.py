@@ -26,6 +26,7 @@ SUFFIXES = (".hdf5", ".h5", ".hdf")
 FORMATS = ("HDF5", "zarr", "npz")  # of a folder that has several, the first is imported
 ZARR_FILES = (".zgroup", "zarr.json")
 ROS_FORMATS = {".bag": "a ROS 1 bag", ".db3": "a ROS 2 bag", ".mcap": "an MCAP file"}
+USE_PARQUET = "which has no reader here; import a copy in LeRobot's default storage, Parquet and mp4"
 MAX_DEPTH = 12  # of groups; links may form a loop
 BLOCK_BYTES = 128 << 20
 
@@ -81,6 +82,8 @@ def refuse_unsupported(source: Path) -> None:
                 f"{source} is an RLDS dataset (TFRecord), which has no reader here; Open X-Embodiment has copies in "
                 "LeRobot's format on the Hugging Face hub, which `import_data.py lerobot USER/NAME` reads"
             )
+        if path.suffix.lower() == ".lance":
+            raise UserError(f"{path} is a Lance table, {USE_PARQUET}")
         if kind := ROS_FORMATS.get(path.suffix.lower()):
             raise UserError(
                 f"{path} is {kind}, which has no reader here; export the camera's topic as videos or images and the "

@@ -18,6 +18,7 @@ from lamtools.importers.companions import add_actions, add_masks
 from lamtools.importers.folders import Clip, find_clips, report_unused, search_clips
 from lamtools.importers.pixels import as_upright_rgb, packet_fingerprint, video_frames
 from lamtools.importers.recordings import SPLITS, Recording, Settings
+from lamtools.importers.splits import named_splits, splits_by_path, with_stated_splits
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -47,7 +48,7 @@ def read_images(folder: Path, names: list[str], numbers: np.ndarray) -> Iterator
     return (media.read_image(folder / names[number], deep=True) for number in numbers)
 
 
-def as_recording(clip: Clip, split: str | None, args: Videos) -> Recording:
+def as_recording(clip: Clip, args: Videos) -> Recording:
     fingerprint = ""
     if clip.images:
         if "fps" in args.inherited.flags and not args.source_fps:
@@ -66,7 +67,6 @@ def as_recording(clip: Clip, split: str | None, args: Videos) -> Recording:
         times=times,
         frames=np.arange(len(times)),
         action=np.empty((len(times), 0)),
-        split=split,
         read_frames=partial(read_images, clip.path, clip.images)
         if clip.images
         else partial(video_frames, clip.path, times, False),
@@ -78,24 +78,26 @@ def as_recording(clip: Clip, split: str | None, args: Videos) -> Recording:
 
 def read_videos(args: Videos, only_frames: bool = False) -> list[Recording]:
     """only_frames: without masks and actions, and without listing unused files."""
-    has_splits = all((args.folder / split).is_dir() for split in SPLITS)
-    if has_splits and args.test is not None:
-        raise UserError(f"{args.folder} is already split into train and test; leave out --test")
+    parts = [path for path in sorted(args.folder.glob("*/")) if named_splits([path.name])]
+    parts.sort(key=lambda path: named_splits([path.name]) == {"test"})
+    has_splits = named_splits(path.name for path in parts) == {*SPLITS}
     companions = [folder for folder in (args.masks, args.actions) if folder]
     excluded = {folder.resolve() for folder in companions}
     meta = resume.read_meta(args.data_dir / args.name)
     is_begun = bool(resume.written_shards(args.data_dir / args.name, meta))
     recordings = []
     used: set[str] = set()
-    for split in SPLITS if has_splits else (None,):
-        clips = find_clips(args.folder / (split or ""), args.camera, excluded, is_begun)
+    for part in parts if has_splits else [args.folder]:  # apart, since train/a.mp4 and test/a.mp4 are no two cameras
+        clips = find_clips(part, args.camera, excluded, is_begun)
         if args.second_camera:
-            used.update(*map(Clip.files, search_clips(args.folder / (split or ""), args.second_camera, excluded)))
+            used.update(*map(Clip.files, search_clips(part, args.second_camera, excluded)))
         chosen = args.episode_range()
         for clip in tqdm(clips[chosen.start : chosen.stop], "looking at clips", disable=None):
-            recordings.append(as_recording(clip, split, args))
+            recordings.append(as_recording(clip, args))
             used |= clip.files()
-    recordings = as_upright_rgb(recordings, args)
+    for recording, split in zip(recordings, splits_by_path([one.name for one in recordings], args)):
+        recording.split = split
+    recordings = as_upright_rgb(with_stated_splits(recordings, args), args)
     if only_frames:
         return recordings
     if args.masks and recordings:

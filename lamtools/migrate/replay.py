@@ -11,16 +11,26 @@ from typing import Any
 
 import numpy as np
 
+from common import media
 from common.cli import UserError
 from lamtools.importers.arrays import Arrays, read_arrays
 from lamtools.importers.episodes import cut
 from lamtools.importers.lerobot import Lerobot, read_lerobot
 from lamtools.importers.recordings import Recording
 from lamtools.importers.resume import source_kind
+from lamtools.importers.time_step import divides, frames_at_rate, frames_on_display
 from lamtools.importers.videos import Videos, read_videos
 from lamtools.recordings.sources import UNKNOWN_FRAME
 
 IRRELEVANT = {"folder", "action", "actions", "action_columns", "action_shift", "masks", "mask_labels", "pixel_range"}
+
+
+def former_frames_at_rate(times: np.ndarray, fps: float) -> np.ndarray:
+    """These imports counted a clock's ticks only if its timestamps had jitter, and took any --fps."""
+    if len(times) > 1 and np.ptp(gaps := np.diff(times)) > media.SAME_TIME and np.median(gaps) > 0:
+        if divides(fps, len(gaps) / gaps.sum()):
+            return frames_at_rate(times, fps)
+    return frames_on_display(times, fps)
 
 
 def read_again(folder: Path, meta: dict[str, Any]) -> list[Recording]:
@@ -28,7 +38,7 @@ def read_again(folder: Path, meta: dict[str, Any]) -> list[Recording]:
 
     def flags(source: type) -> dict[str, Any]:
         kept = {field.name: meta[field.name] for field in fields(source) if field.name in meta.keys() - IRRELEVANT}
-        return kept | {"data_dir": folder.parent, "name": folder.name}
+        return kept | {"data_dir": folder.parent, "name": folder.name, "test": 0}  # the listing has the splits
 
     args: Videos | Lerobot | Arrays
     if source_kind(meta) == "arrays":
@@ -40,7 +50,7 @@ def read_again(folder: Path, meta: dict[str, Any]) -> list[Recording]:
     else:
         args = Videos(folder=Path(meta["folder"]), **flags(Videos))
         recordings = read_videos(args)
-    return [episode for recording in recordings for episode in cut(recording, args)]
+    return [episode for recording in recordings for episode in cut(recording, args, former_frames_at_rate)]
 
 
 def replay(

@@ -60,9 +60,9 @@ def test_faster_recordings_get_the_time_step_of_the_dataset(tmp_path):
 
 @pytest.mark.parametrize("slowest", [25, 5])
 def test_rates_that_do_not_fit_together_ask_for_one(tmp_path, slowest):
-    with pytest.raises(UserError, match=f"take0.mp4 gives 30 frames per second .* take --fps {slowest},"):
+    with pytest.raises(UserError, match=r"take0.mp4 gives 30 frames per second .* take --fps 5 "):
         run(tmp_path, "videos", write_rates(tmp_path / "in", 30, slowest))
-    assert [len(one.frames) for one in run(tmp_path, "videos", tmp_path / "in", "--fps", slowest)] == [slowest] * 2
+    assert steps(run(tmp_path, "videos", tmp_path / "in", "--fps", 5)) == [6, slowest / 5]
 
 
 @pytest.mark.parametrize("is_log", [False, True])
@@ -81,16 +81,6 @@ def test_dropping_displacements_asks_for_reduce(tmp_path, is_log):
     for name, flags in {"told": ("--action-kinds", "dx=sum"), "summed": ("--reduce", "sum")}.items():
         actions = run(tmp_path, *words, *flags, name=name)[0].actions
         np.testing.assert_allclose(actions[:, 1], dx[:57].reshape(-1, 3).sum(1), atol=1e-4)
-
-
-def test_repeated_frames_ask_for_a_stride(tmp_path, capsys):
-    write_videos(tmp_path / "in", numbers=np.repeat(ALL, 3))
-    with pytest.raises(UserError, match=r"67% of the sampled frames .* repeat .* --stride 3"):
-        run(tmp_path, "videos", tmp_path / "in")
-    assert [one.numbers for one in run(tmp_path, "videos", tmp_path / "in", "--stride", 3)] == [ALL] * 2
-    assert "repeat" not in capsys.readouterr().out
-    run(tmp_path, "videos", write_videos(tmp_path / "uneven", numbers=np.repeat(ALL, [1, 2, 3] * 4)), name="other")
-    assert "repeat the one before" in capsys.readouterr().out
 
 
 def test_rows_that_name_their_images_are_matched_by_those(tmp_path):

@@ -6,12 +6,14 @@ import json
 import shutil
 from collections.abc import Callable
 from pathlib import Path
+from unittest import mock
 
 import av
 import numpy as np
 import pandas as pd
 import pytest
 from checkout import SHARED, first_existing
+from huggingface_hub.errors import RevisionNotFoundError
 from import_inputs import (
     ACTIONS,
     ALL,
@@ -123,8 +125,8 @@ def test_a_broken_lerobot_episode_is_left_out(tmp_path, capsys, options, file, d
     assert_complete(run(tmp_path, "lerobot", root, "--copies", "keep"), 2)
 
 
-@pytest.mark.parametrize("version", ["v2.1", "v3.0"])
-def test_a_robot_on_the_hub(tmp_path, monkeypatch, version):
+@pytest.mark.parametrize(("version", "tag"), [("v2.1", "v2.1"), ("v3.0", "v3.0"), ("v3.0", None)])
+def test_a_robot_on_the_hub(tmp_path, monkeypatch, version, tag):
     """Only what is needed is fetched; the frames and actions are those of their episode. The hub is a folder here."""
     files = [[0], [1], [2], [3]] if version == "v2.1" else [[0, 1, 2], [3]]
     write_lerobot(
@@ -136,8 +138,11 @@ def test_a_robot_on_the_hub(tmp_path, monkeypatch, version):
         first=lambda episode, camera: 20 * episode + 100 * (camera == WRIST),
     )
 
-    def snapshot_download(repository: str, repo_type: str, allow_patterns: list[str]) -> str:
+    def snapshot_download(repository: str, repo_type: str, allow_patterns: list[str], revision: str | None) -> str:
         assert (repository, repo_type) == ("someone/robot", "dataset")
+        if revision != tag:
+            assert revision, "it read the main branch, although there is a tag"
+            raise RevisionNotFoundError(revision, response=mock.MagicMock())
         for path in (tmp_path / "hub").rglob("*.*"):
             name = str(path.relative_to(tmp_path / "hub"))
             if any(fnmatch.fnmatch(name, pattern) for pattern in allow_patterns):
@@ -287,3 +292,35 @@ def test_the_last_frames_time_as_the_end(tmp_path, capsys):
     )
     assert_complete(run(tmp_path, "lerobot", root, name="short"), 2)
     assert "11 frames for 12 rows" in capsys.readouterr().out
+
+
+def change_info(root, change):
+    info = json.loads((root / "meta/info.json").read_text())
+    change(info)
+    (root / "meta/info.json").write_text(json.dumps(info))
+
+
+@pytest.mark.parametrize(
+    "flag", [{"info": {"is_depth_map": True}}, *({key: {"video.is_depth_map": True}} for key in ("info", "video_info"))]
+)
+def test_depth_is_never_the_default_camera(tmp_path, flag):
+    root = write_lerobot(tmp_path / "in", cameras=(CAMERA, WRIST), first=lambda n, camera: n + 100 * (camera == WRIST))
+    change_info(root, lambda info: info["features"][CAMERA].update(flag))
+    assert run(tmp_path, "lerobot", root)[0].numbers[0] == 100
+    change_info(root, lambda info: info["features"].pop(WRIST))
+    with pytest.raises(UserError, match=f"only depth maps; .* --camera {CAMERA}"):
+        run(tmp_path, "lerobot", root, name="depth")
+    assert run(tmp_path, "lerobot", root, "--camera", CAMERA, name="depth")[0].numbers[0] == 0
+
+
+def test_lance_storage_is_refused_by_name(tmp_path):
+    root = write_lerobot(tmp_path / "in", images=True)
+    shutil.rmtree(root / "data")
+    change_info(root, lambda info: info.update(storage_format="lance"))
+    with pytest.raises(UserError, match="Lance storage, which has no reader"):
+        run(tmp_path, "lerobot", root)
+    change_info(root, lambda info: info.pop("storage_format"))
+    (root / "frames.lance").mkdir()
+    for kind in ("lerobot", "arrays", "videos"):
+        with pytest.raises(UserError, match=r"frames\.lance is a Lance table"):
+            run(tmp_path, kind, root)

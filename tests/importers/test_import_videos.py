@@ -26,7 +26,6 @@ from import_inputs import (
     frame,
     new,
     run,
-    without_pixels,
     write_images,
     write_video,
     write_videos,
@@ -36,7 +35,7 @@ from PIL import Image
 import import_data
 from common import media
 from common.cli import UserError
-from lamtools.importers.episodes import frames_at_rate
+from lamtools.importers.time_step import frames_at_rate
 
 
 def numbers(tmp_path: Path, *flags: object) -> list[list[int]]:
@@ -112,13 +111,13 @@ def test_random_jitter_changes_no_frame():
         if jitter <= 0.1 and rng.random() < 0.5:
             ticks = np.delete(ticks, 7)  # a dropped frame
         times = ((ticks + rng.uniform(-jitter, jitter, len(ticks))) / rate).round(3)
-        kept = frames_at_rate(without_pixels(times), rate / stride)
+        kept = frames_at_rate(times, rate / stride)
         assert np.array_equal(ticks[kept], ticks[ticks % stride == 0]), seed
 
 
 def test_frames_in_a_burst_are_distinct(tmp_path):
     write_videos(tmp_path / "in", milliseconds=[100 * (t // 2) + t % 2 for t in ALL])
-    assert numbers(tmp_path) == [ALL] * 2
+    assert numbers(tmp_path, "--uneven-steps", "keep") == [ALL] * 2
 
 
 def test_tables_are_matched_by_their_names_or_by_position(tmp_path):
@@ -199,12 +198,12 @@ def test_videos_gifs_and_folders_of_images(tmp_path):
 
 
 def test_a_rate_takes_the_frames_that_are_shown(tmp_path):
-    for name, rate in {"a.mp4": 12, "b.mp4": 30, "c.mkv": 30}.items():  # mkv rounds its times to milliseconds
+    for name, rate in {"a.mp4": 15, "b.mp4": 30, "c.mkv": 30}.items():  # mkv rounds its times to milliseconds
         write_video(tmp_path / "in" / name, range(20), rate)
     write_video(tmp_path / "in/d.mp4", range(20), rate=1000, milliseconds=np.r_[0:1000:100, 1000:4000:300])
     with_pauses = [0, 2, 4, 6, 8, *range(10, 19)]  # no frame comes twice
-    expected = [[0, 2, 4, 7, 9, 12, 14, 16], [0, 6, 12, 18], [0, 6, 12, 18], with_pauses]
-    assert numbers(tmp_path, "--fps", 5, "--copies", "keep") == expected
+    expected = [[*range(0, 20, 3)], [0, 6, 12, 18], [0, 6, 12, 18], with_pauses]
+    assert numbers(tmp_path, "--fps", 5, "--copies", "keep", "--uneven-steps", "keep") == expected
 
 
 def test_images_as_cameras_and_programs_write_them(tmp_path: Path) -> None:
