@@ -2,16 +2,34 @@
 
 from __future__ import annotations
 
+import hashlib
 import math
+import re
+import sys
 from pathlib import Path
 from typing import Any
 
 from common.cli import UserError, keep_settings, read_json, write_json
-from common.installation import SCRIPTS
+from common.installation import ROOT, SCRIPTS
 from common.run import inputs
+from common.run.code import code_digest
 
 SETTING = "model."  # what the names of the user's own settings begin with, in args.json
 ROUNDING = 1e-5  # relative, between two scorings of the same model
+
+
+def program_digest(seed: int, with_arguments: bool) -> str:
+    """A digest of the user's running program, apart from its seed. It is empty in a notebook, and in evaluate.py.
+
+    with_arguments: whether its command line counts, for lack of other knowledge of the model's settings.
+    """
+    path = Path(getattr(sys.modules["__main__"], "__file__", None) or "").resolve()
+    if path.suffix != ".py" or not path.is_file() or path == (ROOT / "evaluate.py").resolve():
+        return ""
+    line = " ".join(sys.argv[1:]) if with_arguments else ""
+    # A seed without a name is a number that follows no flag.
+    words = re.sub(rf"(--\S+ (?!-)\S+)|(?<!\S){seed}(?!\S)", r"\1", re.sub(r"\S*seed[ =]\d+", "", line)).split()
+    return hashlib.sha256(ascii([code_digest(path), words]).encode()).hexdigest()[:16]
 
 
 def is_same(old: Any, new: Any) -> bool:
@@ -34,6 +52,7 @@ class ScoreFolder:
 
     def __init__(self, path: Path, header: dict[str, Any], settings: dict[str, Any], overwrite: bool) -> None:
         self.path, self.header, self.overwrite = path, header, overwrite
+        self.own: set[str] = set()  # the keys that were recorded here
         result = self.read()
         if header["script"] in SCRIPTS or (result and not result.get("external")):
             raise UserError(f"{path} belongs to the script {header['script']}.py; choose another name")
@@ -46,19 +65,26 @@ class ScoreFolder:
     def read(self) -> dict[str, Any]:
         return read_json(self.path / "result.json") if (self.path / "result.json").exists() else {}
 
+    def earlier_policies(self, result: dict[str, Any]) -> list[str]:
+        """The policies that may be another model's than a new NMSE: all but those that this Scorer has scored first."""
+        first = set() if "trained" in self.own else self.own
+        return [name for name in result if name.startswith("policy-") and name not in first]
+
     def record(self, key: str, stage: str, metrics: dict[str, Any], origin: dict[str, Any]) -> None:
-        """Puts metrics under a key of result.json. UserError if it has others there, unless they may be replaced."""
+        """Puts metrics under a key of result.json. UserError if that displaces other scores, unless it may."""
         result = self.read() or {"stages": {}}
-        if is_same(result.get(key, {}), metrics):
-            metrics = result.get(key, {}) | metrics
-        elif not self.overwrite:
-            raise UserError(
-                f"{self.path} already has another score under {key}, so this one is not recorded. Give this model "
-                "another name, variant, seed or settings, or replace that score with overwrite=True or --overwrite."
-            )
-        elif key == "trained" and (policies := [name for name in result if name.startswith("policy-")]):
-            print(f"{self.path}: removing the earlier model's {', '.join(policies)}", flush=True)
-            for name in policies:
-                del result[name], result["stages"][name]
+        if key in result and is_same(result[key], metrics):
+            metrics = result[key] | metrics
+        elif displaced := [key] * (key in result) + self.earlier_policies(result) * (key == "trained"):
+            scores = ", ".join(displaced)
+            if not self.overwrite:
+                raise UserError(
+                    f"{self.path} has earlier scores ({scores}), so this one is not recorded. Give this model another "
+                    "name, variant, seed or settings, or remove them with overwrite=True or --overwrite."
+                )
+            print(f"{self.path}: removing the earlier scores ({scores})", flush=True)
+            result = {name: value for name, value in result.items() if name not in displaced}
+            result["stages"] = {name: value for name, value in result["stages"].items() if name not in displaced}
+        self.own.add(key)
         result["stages"][stage] = origin
         write_json(self.path / "result.json", result | self.header | {"external": True, key: metrics})

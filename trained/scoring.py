@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import gc
-import sys
 import zipfile
 import zlib
 from collections.abc import Callable, Iterator, Mapping
@@ -21,22 +20,20 @@ from common.arguments import PRESETS, expand_home, validate_args
 from common.cli import UserError
 from common.data import NO_LABELS, Batch, Dataset
 from common.device import choose_device
-from common.installation import ROOT, SCRIPTS, import_file
+from common.installation import SCRIPTS, import_file
 from common.limits import COUNT_OR_ZERO, TRAINING_RANGES, check_name, check_number
 from common.masks import unpack_masks
 from common.run import format_metrics, origin, without_nan
-from common.run.code import code_digest
 from common.run.folder import shorten
 from common.run.inputs import data_digests
 from common.run.settings import difference
 from common.tasks import needs_paper_episodes
 from trained import probes
 from trained.probe_data import BRANCHES, PAPER_EPISODES, Kind, make_splits
-from trained.score_folder import SETTING, ScoreFolder
+from trained.score_folder import SETTING, ScoreFolder, program_digest
 
 FLAGS = ("quick", "laptop", "variant", "probe_size", "eval_episodes", "eval_steps", "eval_envs", "clips_dir")
 RECORDED = ("env", "seed", "distractors", "mask_source", "quick", "laptop", "probe_size", "eval_episodes", "eval_steps")
-EVALUATE = (ROOT / "evaluate.py").resolve()
 WITH_LATER_STACK = [0, 1, 2, 3, 1, 2, 3]  # a window of four frames as one of seven, for k = 1
 READERS = ("__getitem__", "__getitems__", "read_items", "batch", "read", "windows")  # what makes a Dataset's items
 
@@ -49,12 +46,6 @@ def require_stored_items(dataset: Dataset) -> None:
             f"Scorer cannot apply {kind.__name__}.{own[0]} to the frames that it scores. Give it a plain Dataset, "
             "and prepare the stored frames for your model in `encode` and `act`."
         )
-
-
-def program_digest() -> str:
-    """The digest of the user's running program. It is empty in a notebook, and in evaluate.py."""
-    path = Path(getattr(sys.modules["__main__"], "__file__", None) or "").resolve()
-    return code_digest(path) if path.suffix == ".py" and path.is_file() and path != EVALUATE else ""
 
 
 @contextlib.contextmanager
@@ -121,9 +112,10 @@ class Scorer:
         if dataset.meta.get("starter"):  # as in the names of our runs
             self.label = "starter" if self.label == "default" else f"starter_{self.label}"
 
-        self.name, self.folder, self.code = name, None, program_digest() if name else ""
+        self.folder = None
         if name is not None:
             self.folder = self.open_folder(name, Path(expand_home(runs_dir)), settings or {}, overwrite)
+            self.code = program_digest(seed, with_arguments=not settings)
 
     def open_folder(self, name: str, runs_dir: Path, settings: Mapping[str, Any], overwrite: bool) -> ScoreFolder:
         """The folder of the scores. Without a variant it is named after the flags and the model's settings."""

@@ -16,8 +16,9 @@ from typing import Any
 import h5py
 from tqdm import tqdm
 
+from common import action_files
 from common.cli import UserError
-from common.data import Dataset, stored_name
+from common.data import Dataset, open_arrays, stored_name
 from common.digests import ATTRIBUTE, LARGE, array_digest
 from common.run import user_cache
 
@@ -54,6 +55,9 @@ def split_digests(split: Dataset) -> Digests:
     parts["actions"] = [(shard, name) for shard in split.shards for name in sorted(shard) if "/" not in name]
     if split.has_masks:
         parts[f"{split.mask_source} masks"] = of_source("masks")
+    for key in (key for key in split.meta if key.endswith(" actions")):  # inferred ones that were read
+        paths = action_files.files(split, key.removesuffix(" actions"))
+        parts[key] = [(open_arrays(path), "action") for path in paths]
     return {f"{split.split} {part}": combined(arrays) for part, arrays in parts.items()}
 
 

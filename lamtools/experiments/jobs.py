@@ -101,7 +101,7 @@ def run_here(commands: dict[str, str], at_once: int, logs: Path) -> int:
             lines = file.read().splitlines()
         free.append(environment["CUDA_VISIBLE_DEVICES"])
         progress = f" ({next(ended_so_far)} of {len(commands)})" if len(commands) > 1 else ""
-        # A failure ends with its cause. A finished run of a script that has changed since only warns.
+        # A failure ends with its cause.
         shown = lines[-1:] if ended.returncode else [line for line in lines if line.startswith("warning:")]
         print("\n    ".join([f"{'FAILED' if ended.returncode else 'done'}{progress}: {log}", *shown]), flush=True)
         return ended.returncode == 0

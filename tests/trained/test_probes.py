@@ -7,12 +7,14 @@ import shutil
 from pathlib import Path
 from unittest import mock
 
+import h5py
 import numpy as np
 import pytest
 import small_datasets
 import tiny_runs
 import torch
 import tyro
+from checkout import ROOT
 
 import evaluate
 import make_dataset
@@ -228,6 +230,23 @@ def test_the_silhouettes_get_both_probes(tmp_path, monkeypatch):
     assert {call.args[0]["masks"].shape[1] for call in encode.call_args_list} == {4, 7}  # k = 1 and k = 4
     (result,) = map(read_json, Path("runs/controls/cheetah-run").glob("mask-motion*"))
     assert np.isfinite([result["nmse"], result["counterfactual_k4"]]).all()
+
+    controls.main(controls.Args(device="cpu"))  # it is finished
+    with h5py.File("data/cheetah-run/test/00000.h5", "r+") as shard:
+        shard["action"][0] = 0
+    with pytest.raises(UserError, match="made with other test actions"):
+        controls.main(controls.Args(device="cpu"))
+
+
+@pytest.mark.parametrize(("per_shard", "cause"), [(10**12, "GB free"), (100, "GB of memory")])
+def test_more_branches_than_fit_are_refused_before_any_is_rendered(per_shard, cause, tmp_path, monkeypatch):
+    meta = read_json(ROOT / "pretrained/lapo-quickstart/args.json")
+    meta = {name.removeprefix("data."): value for name, value in meta.items() if name.startswith("data.")}
+    monkeypatch.setattr("psutil.virtual_memory", lambda: mock.Mock(total=10**6))
+    monkeypatch.setattr(probe_data, "write_shard", None)
+    with pytest.raises(UserError, match=f"{cause}.* lower --branches"):
+        probe_data.render_shards(probe_data.BRANCHES, tmp_path, meta, "clean", None, 20 * per_shard)
+    assert not [*tmp_path.iterdir()]
 
 
 @pytest.mark.parametrize(("frames", "size", "pixels"), [(4, 64, 1), (7, 64, 4), (7, 128, 2)])

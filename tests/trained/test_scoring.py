@@ -268,9 +268,9 @@ def test_a_score_is_replaced_only_on_request_and_then_with_its_policies(data_dir
         Scorer("m", dataset).score_latents(next_position)
         Scorer("m", dataset).score_policy(zeros, 20)
     first = read_json(path)
-    with pytest.raises(UserError, match=r"another score under trained.* overwrite=True"):
+    with pytest.raises(UserError, match=r"earlier scores \(trained, policy-20\).* overwrite=True"):
         Scorer("m", dataset).score_latents(worse)
-    with pytest.raises(UserError, match="another score under policy-20"):
+    with pytest.raises(UserError, match=r"earlier scores \(policy-20\)"):
         Scorer("m", dataset).score_policy(lambda frames: zeros(frames) + 1, 20)
     assert read_json(path) == first
     Scorer("m", dataset, overwrite=True).score_latents(worse)
@@ -279,7 +279,28 @@ def test_a_score_is_replaced_only_on_request_and_then_with_its_policies(data_dir
     assert "policy-20" not in second and [*second["stages"]] == ["lam"]
 
 
-def test_other_settings_of_a_model_are_other_rows(data_dir):
+def test_an_nmse_joins_only_the_policies_that_its_own_scorer_has_recorded(data_dir):
+    dataset = Dataset(data_dir, "planted", "train", fields=["masks"])
+    scorer = Scorer("m", dataset)
+    scorer.score_policy(zeros, 20)
+    with pytest.raises(UserError, match=r"earlier scores \(policy-20\)"):
+        Scorer("m", dataset).score_latents(next_position)
+    scorer.score_latents(next_position)
+    assert {"trained", "policy-20"} < read_json(Path("runs/m/planted/default/seed1/result.json")).keys()
+
+
+@pytest.mark.parametrize("line", ["--lr {rate} --seed {seed}", "seed={seed} lr={rate}", "{seed} --lr {rate}"])
+def test_without_settings_a_programs_arguments_tell_models_apart(line, data_dir, monkeypatch):
+    Path("train.py").write_text("Scorer('m', dataset, seed=seed).score_policy(zeros, 20)")
+    for seed, rate in ((1, 1), (2, 1), (3, 2)):
+        monkeypatch.setattr("sys.argv", ["train.py", *line.format(seed=seed, rate=rate).split()])
+        names = {"dataset": Dataset(data_dir, "planted", "train"), "seed": seed}
+        runpy.run_path("train.py", globals() | names, "__main__")
+    assert labels(Path("runs")) == ["m", "m", "m (code 2)"]
+
+
+def test_other_settings_of_a_model_are_other_rows(data_dir, monkeypatch):
+    monkeypatch.setattr("sys.argv", ["train.py"])
     dataset = Dataset(data_dir, "planted", "train")
     for seed, rate in ((1, 0.1), (2, 0.1), (1, 0.2), (3, None)):
         settings = {"lr": rate, "seed": seed} if rate else None

@@ -104,6 +104,19 @@ def test_a_replaced_segmenter_is_refused():
         TrainedRun(RUN, "cpu").masks(np.zeros((1, 32, 32, 3), np.uint8))
 
 
+def test_inferred_actions_count_once_they_are_read():
+    write_json(DATA / "actions-ten.json", {})
+    digests = []
+    for value in (0, 1):
+        dataset = Dataset("data", "planted", "train")
+        for number, shard in enumerate(dataset.shards):
+            arrays = {"action": np.full_like(shard["action"], value), "labelled": np.zeros(len(shard["action"]), bool)}
+            write_arrays(DATA / f"train/{number:05d}.actions-ten.h5", arrays)
+        dataset.inferred_actions("ten")
+        digests.append(inputs.data_digests(dataset))
+    assert [name for name in digests[0] if digests[0][name] != digests[1][name]] == ["train ten actions"]
+
+
 def test_weights_are_known_by_their_content_and_may_be_deleted():
     dataset, settings = Dataset("data", "planted", "train"), {"raft_checkpoint": Path("raft.pth"), "seed": 1}
     Path("raft.pth").write_bytes(b"first")
