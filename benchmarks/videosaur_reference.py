@@ -164,7 +164,7 @@ def compare() -> dict[str, Any]:
     names = ("slots", "attention", "decoded", "logits")
     actual, expected = (dict(zip(names, (*model.extract(features), *model(features)))) for model in (ours, official))
     without_dino: Any = SimpleNamespace(slots=ours)
-    actual |= lapo_slots.slots_loss(without_dino, {"cached": cached}, args)
+    actual |= lapo_slots.slots_loss(without_dino, {"cached_features": cached}, args)
     expected |= official_losses(official, cached, args.similarity_temperature)
     differences = {name: (actual[name] - value).abs().max().item() for name, value in expected.items()}
     if not all(difference <= TOLERANCE for difference in differences.values()):

@@ -134,7 +134,8 @@ def action_variance(train_set: Dataset) -> float:
 
 def without_future(batch: Batch, history: int = HISTORY) -> Batch:
     """The batch with the frame and masks of time t in place of all later ones."""
-    windows = {name: batch[name].clone() for name in ("frames", "masks", "agent", "cached") if name in batch}
+    names = [name for name in batch if name in ("frames", "masks", "agent") or name.startswith("cached")]
+    windows = {name: batch[name].clone() for name in names}
     for window in windows.values():
         window[:, history:] = window[:, history - 1 : history].clone()
     return batch | windows
@@ -170,7 +171,7 @@ def shares(
             new_background = a | {"frames": torch.where(agents, a["frames"], b["frames"])}
             new_agent = b | {"frames": torch.where(agents, b["frames"], a["frames"])}
             for composite in (new_background, new_agent):
-                composite.pop("cached", None)
+                composite.pop(test_set.cached_name, None)
             z = infer(a)
             moves.append(torch.stack([(infer(c) - z).square().sum(1) for c in (new_background, new_agent, b)]))
     background, agent, total = torch.cat(moves, dim=1).cpu().double().clamp(min=1e-12).numpy()

@@ -6,6 +6,7 @@ import hashlib
 import math
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Literal
@@ -20,6 +21,7 @@ from common.cli import UserError, atomic_path, require_room
 from common.data import Batch, Dataset, ahead
 from common.device import autocast
 from common.locks import lock
+from common.run import Run
 
 BATCH_SIZE = 32
 CHECKED_FRAMES = 8  # of a shared file, which every run computes again
@@ -111,6 +113,46 @@ def share_frames(
     dataset.cached = None
     compute = partial(frame_outputs, dataset, function, device=device, window=window)
     dataset.cached = stored_outputs(dataset, compute, shared_path(dataset, folder, settings), "--shared-cache-dir")
+
+
+@dataclass
+class SlotCaches:
+    """LAPO-Slots' two caches. Batches hold `cached_features` until the slot is chosen, and then `cached_slot`.
+
+    A cache that exceeds `max_gb` is left out, and so is one that a resumed run no longer reads.
+    decodes_latents: whether the action decoders read latent actions. The paper's read only the policy.
+    """
+
+    run: Run
+    train_set: Dataset
+    test_set: Dataset
+    max_gb: float
+    shared_dir: Path | None
+    decodes_latents: bool
+    device: torch.device
+
+    def slot_files(self) -> dict[Dataset, Path]:
+        """Where the splits' slots are kept, so that a resume need not encode all frames again; none if unneeded."""
+        has_decoder = any(name.startswith("decoder-") for name in self.run.result.get("stages", ()))
+        splits = (self.train_set, self.test_set) if self.decodes_latents or not has_decoder else ()
+        return {split: self.run.dir / f"slots-{split.split}.float16" for split in splits}
+
+    def keep_features(
+        self, function: Callable[[Batch], Tensor], shape: tuple[int, ...], settings: tuple[object, ...]
+    ) -> None:
+        """Caches the features (B, F, *shape) of both splits in `shared_dir`, or else the train split's in memory."""
+        self.train_set.cached_name = self.test_set.cached_name = "cached_features"
+        if self.shared_dir and not all(path.exists() for path in self.slot_files().values()):
+            for split in (self.train_set, self.test_set):
+                share_frames(split, function, self.shared_dir, settings, self.device)
+        elif "slots" not in self.run.result:
+            cache_frames(self.train_set, function, shape, self.max_gb, self.device)
+
+    def keep_slot(self, function: Callable[[Batch], Tensor], shape: tuple[int, ...]) -> None:
+        """Replaces the features with the chosen slot (B, F, *shape), which `function` may compute from them."""
+        for split, path in self.slot_files().items():
+            cache_frames(split, function, shape, self.max_gb, self.device, path)
+            split.cached_name = "cached_slot"
 
 
 def stored_outputs(

@@ -11,6 +11,7 @@ import torch
 from torch import Tensor, nn
 
 from common.cli import UserError
+from common.networks import initializing
 from common.run import Run, read_checkpoint
 
 START_UPDATES = 300  # of each start, unless --slots-updates is lower
@@ -49,6 +50,17 @@ def with_gelu(mlp: Callable[..., nn.Module], in_dim: int, dim: int, blocks: int,
     return nn.Sequential(idm, nn.LayerNorm(latent_dim, elementwise_affine=False), nn.GELU())
 
 
+def rebuilding(slots: nn.Module, build: Callable[[], nn.Module], init: Callable) -> Callable[[nn.Module], None]:
+    """An `init` that gives `slots` the weights of newly built ones, so that what their constructors set stays."""
+
+    def rebuild(part: nn.Module) -> None:
+        if part is slots:
+            with initializing(init):
+                slots.load_state_dict(build().state_dict())
+
+    return rebuild
+
+
 def load_best_start(
     run: Run,
     args: Any,
@@ -67,9 +79,10 @@ def load_best_start(
     short = replace(args, slots_updates=min(START_UPDATES, args.slots_updates))
     stages = [f"slots-{number}" for number in range(1, args.slots_starts + 1)]
     for index, stage in enumerate(stages):
-        slots.load_state_dict(untrained)
-        torch.manual_seed(args.seed * len(stages) + index)
-        slots.apply(init)
+        if not (run.dir / f"{stage}.pt").exists():  # else `fit` loads it
+            slots.load_state_dict(untrained)
+            torch.manual_seed(args.seed * len(stages) + index)
+            slots.apply(init)
         fit(short, stage)
         run.once(stage, rank)
     best = min(stages, key=lambda stage: min(run.result[stage]["nmse"]))

@@ -45,6 +45,8 @@ def closing_lines(folder: Path, result: dict[str, Any]) -> Iterator[str]:
     for name, metrics in result.items():
         if (match := re.fullmatch(r"policy-(\d+)", name)) and (score := describe_score(metrics)):
             yield f"Policy from {int(match[1]):,} labels: {score}"
+    if unused := result.get("unused_edits"):
+        yield f"These results do not use your edit of {', '.join(unused)}"
     for pattern, content in FILES.items():
         for path in sorted(folder.glob(pattern)):
             yield f"Open {path} for {content}"

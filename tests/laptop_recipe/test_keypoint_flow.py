@@ -63,8 +63,21 @@ def test_only_the_loss_has_random_views(script):
     model = script.LatentActionModel(args, 32, 2).eval()
     assert isinstance(model.idm, Keypoints) and isinstance(model.fdm, KeypointWarp)
     batch = {"frames": torch.randint(256, (2, 7, 32, 32, 3)).byte(), "masks": torch.full((2, 7, 128), 15).byte()}
-    assert script.lam_loss(model, batch, args)["loss"] != script.lam_loss(model, batch, args)["loss"]
+    loss = script.recipe.around(lambda batch: script.lam_loss(model, batch, args), model, args)
+    assert loss(batch)["loss"] != loss(batch)["loss"]
     assert script.encode(model, batch, args).equal(script.encode(model, batch, args))
+
+
+@pytest.mark.parametrize("script", [lapo, masklam])
+def test_the_loss_gets_the_views_of_its_window(script):
+    args = arguments(script)
+    batch = {"frames": torch.randint(256, (2, 7, 32, 32, 3)).byte(), "masks": torch.randint(256, (2, 7, 128)).byte()}
+    batch = {name: batch[name] for name in script.FIELDS}
+    torch.manual_seed(0)
+    expected = random_views(script.model_inputs(batch, args))
+    torch.manual_seed(0)
+    seen = script.recipe.around(lambda batch: script.model_inputs(batch, args), None, args)(batch)
+    torch.testing.assert_close(seen, expected, rtol=0, atol=0.51 / 255)
 
 
 @pytest.mark.parametrize("changes", [{"warp": False}, {"predict_later": False}, {"latent_dim": 12}])

@@ -55,7 +55,7 @@ def test_the_loss_keeps_the_next_frame_for_the_idm_and_compares_the_last(script)
     model = script.LatentActionModel(args, 32, 2).eval()
     batch = {"frames": torch.randint(256, (2, 7, 32, 32, 3)).byte(), "masks": torch.full((2, 7, 128), 15).byte()}
     model.predict = lambda window, z: window[:, -1, :3]
-    loss = script.lam_loss(model, batch, args)["loss"]
+    loss = script.recipe.around(lambda batch: script.lam_loss(model, batch, args), model, args)(batch)["loss"]
     assert loss == model.idm.forecast_loss(script.encode(model, batch, args)) > 0
     loss.backward()
     assert not model.idm.fine_scores[1].weight.grad.any()  # or parts would go where nothing moves

@@ -17,6 +17,7 @@ from common import evaluation, pictures
 from common.cli import read_json
 from common.data import Dataset
 from common.run import read_metrics
+from common.run.flags import StageFlags
 
 GOLDEN = Path(__file__).with_name("golden_losses.json")
 UNTUNED = {  # the flags with which they were recorded
@@ -65,6 +66,14 @@ def test_help_has_every_flag_in_its_group(capsys, monkeypatch):
     assert all(f" {flag}" in first for flag in ("--env", "--mask-source", "--quick", "--laptop"))
     assert "--warp" in last and "frames that it sees (default: 8)" in last
     assert all(f" --{name.replace('_', '-')}" in page for name in vars(masklam.Args()))
+
+
+def test_help_has_the_recipes_flags_only_with_the_preset(capsys):
+    with pytest.raises(SystemExit):
+        python("masklam.py --help")
+    listed = set(re.findall(r"^\W*--([\w-]+)", capsys.readouterr().out, re.MULTILINE))
+    hidden = {name for name in vars(masklam.Args()) if name.replace("_", "-") not in listed}
+    assert hidden == vars(masklam.Args()).keys() - {*vars(StageFlags()), *masklam.Args.__annotations__, "laptop"}
 
 
 @pytest.mark.slow

@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 import torch
 
+import laof
 from common.cli import read_json
 
 NARROW = {
@@ -41,7 +42,7 @@ def prepare(name, changes):
     batch = {"frames": (128 + 127 * uniform(1, (4, 7, 64, 64, 3))).byte(), "action": uniform(2, (2, 6))}
     batch |= {"masks": (128 + 127 * uniform(3, (4, 7, 512))).byte(), "flow": uniform(4, (4, 3, 64, 64)).abs()}
     if name == "lapo_slots":
-        batch["cached"] = uniform(5, (4, 7, args.slot_dim))
+        batch["cached_slot"] = uniform(5, (4, 7, args.slot_dim))
     return script, args, model, batch
 
 
@@ -61,7 +62,9 @@ def test_loss_gradient_and_latent_actions(name, double_precision, monkeypatch):
 
 
 @pytest.mark.parametrize("is_gaussian", [True, False])
-def test_laofs_gaussian_model_keeps_its_initial_weights(is_gaussian):
-    script, _, model, _ = prepare("laof", NARROW["laof"] | {"gaussian_idm": is_gaussian})
-    before = [weight.clone() for weight in model.parameters()]
-    assert all(map(torch.equal, before, model.apply(script.orthogonal_init).parameters())) == is_gaussian
+def test_laofs_gaussian_model_has_pytorchs_initial_weights(is_gaussian):
+    with laof.initializing(laof.orthogonal_init):
+        model = laof.LatentActionModel(laof.Args(**NARROW["laof"], gaussian_idm=is_gaussian), 16, 2)
+        policy, _ = laof.policy_and_decoder(laof.Args(policy_scale=1), 16, 2)
+    layers = [layer for layer in model.modules() if isinstance(layer, torch.nn.Conv2d | torch.nn.Linear)]
+    assert {layer.bias.any().item() for layer in layers} == {is_gaussian} and not policy[-1].bias.any()

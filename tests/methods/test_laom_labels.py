@@ -68,7 +68,8 @@ def test_it_learns_from_the_labels_alone(data_dir):
 
 def test_the_moving_average_starts_as_the_encoder():
     args = laom_labels.Args(idm_scale=1, head_dim=16, latent_dim=8, target_rate=0.25)
-    model = laom_labels.LatentActionModel(args, 32, 2).apply(laom_labels.orthogonal_init)
+    with laom_labels.initializing(laom_labels.orthogonal_init):
+        model = laom_labels.LatentActionModel(args, 32, 2)
     weight, average = (network[0].weight for network in (model.encoder, model.target))
     assert average.equal(weight)
     with torch.no_grad():

@@ -53,7 +53,7 @@ def test_outputs_and_losses_are_those_of_the_official_videosaur():
     args, model, cached = videosaur_reference.fixed_example()
     slots, attention = model.extract(cached[:, :, 0])
     decoded, logits = model(cached[:, :, 0])
-    losses = lapo_slots.slots_loss(SimpleNamespace(slots=model), {"cached": cached}, args)
+    losses = lapo_slots.slots_loss(SimpleNamespace(slots=model), {"cached_features": cached}, args)
     for actual, expected in [
         (slots, [-1.37259, 0.63816, 0.97999, 0.98876, -1.02960, -0.91160]),
         (attention, [0.29533, 0.29348, 0.26696, 0.29315, 0.28961, 0.29887]),
@@ -247,7 +247,7 @@ def learns_the_agent(seed):
     held_out, agent = planted_clips(100)
     for step in range(1, 1501):
         features, _ = planted_clips(16)
-        losses = lapo_slots.slots_loss(model, {"cached": torch.stack([features, features], dim=2)}, args)
+        losses = lapo_slots.slots_loss(model, {"cached_features": torch.stack([features, features], dim=2)}, args)
         optimizer.zero_grad()
         losses["loss"].backward()
         torch.nn.utils.clip_grad_norm_(model.slots.parameters(), args.slots_clip)

@@ -103,7 +103,8 @@ def test_the_presets_loss_is_the_masked_error_alone():
     torch.testing.assert_close(loss, F.mse_loss(inside[:, 2], inside[:, -1]))
     _, args, model = build("masklam", predict_mask=1)
     batch["masks"][:, 2] = 0
-    assert masklam.lam_loss(model, batch, args)["loss"] > loss + 1
+    with_mask = masklam.recipe.around(lambda batch: masklam.lam_loss(model, batch, args), model, args)
+    assert with_mask(batch)["loss"] > loss + 1
 
 
 @pytest.mark.parametrize("factor", [1, 2, 3])

@@ -40,7 +40,8 @@ class Difference(torch.nn.Module):
 def build(module, **changes):
     args = replace(module.defaults("mine", False, laptop=True), **changes)
     torch.manual_seed(0)
-    return args, module.LatentActionModel(args, 32, 2).apply(module.orthogonal_init)
+    with module.initializing(module.orthogonal_init):
+        return args, module.LatentActionModel(args, 32, 2)
 
 
 @pytest.fixture
@@ -116,10 +117,15 @@ def test_laom_with_frame_codes_fits_its_labels(train_set):
     assert losses[-1] < 0.1 * losses[0]
 
 
+def kept_flow_batches(model, train_set, args, start):
+    flow = partial(laof.target_flow, model, args=args)
+    return laof.recipe.kept_flow_batches(flow, train_set, laof.FIELDS, args, start)
+
+
 def test_laof_computes_each_flow_once_and_resumes_with_the_same_batches(train_set, tmp_path):
     args, model = build(laof, flow_transitions=24, device="cpu", batch_size=8, lam_size=16, runs_dir=tmp_path)
     model.raft = (Difference(),)
-    batches = laof.flow_batches(None, model, train_set, args, start=0)
+    batches = kept_flow_batches(model, train_set, args, start=0)
     *_, third = (next(batches) for _ in range(3))
     cached = laof.lam_loss(model, third, args)
     assert model.raft[0].pairs == 24 + CHECKED_FRAMES
@@ -128,8 +134,8 @@ def test_laof_computes_each_flow_once_and_resumes_with_the_same_batches(train_se
     torch.testing.assert_close(direct["loss"], direct["frame_loss"] + 100 * direct["flow_loss"])
 
     model.raft = (Difference(),)
-    torch.testing.assert_close(next(laof.flow_batches(None, model, train_set, args, start=2)), third, rtol=0, atol=0)
-    next(laof.flow_batches(None, model, train_set, replace(args, seed=2), start=0))
+    torch.testing.assert_close(next(kept_flow_batches(model, train_set, args, start=2)), third, rtol=0, atol=0)
+    next(kept_flow_batches(model, train_set, replace(args, seed=2), start=0))
     assert model.raft[0].pairs == 2 * CHECKED_FRAMES
 
 
@@ -155,7 +161,7 @@ def test_a_slightly_different_flow_and_other_frames_get_files_of_their_own(train
     model.raft = (Difference(),)
 
     def check(args):
-        batch = next(laof.flow_batches(None, model, train_set, args, start=0))
+        batch = next(kept_flow_batches(model, train_set, args, start=0))
         torch.testing.assert_close(batch["flow"], laof.target_flow(model, batch, args))
 
     check(args)

@@ -18,6 +18,7 @@ from research import python
 from tiny_runs import SCRIPTS, TINY
 
 from common.cli import read_json
+from common.run import edits
 
 # What a method may define in its own way. lapo.py's other definitions are the same in all five scripts.
 OWN = {"DMW", "QUICK", "QUICK_DMW", "GPU_GIB", "schedule", "InverseModel", "ForwardModel", "networks"}
@@ -40,7 +41,7 @@ def test_common_part_of_method_scripts(script):
     for name in reference.keys() - OWN - {"main"}:
         assert own[name] == reference[name]
     lines = iter(own["main"].splitlines())  # a method inserts lines of its own, and has its own batches
-    common = [line for line in reference["main"].splitlines() if not re.match(r" +(lam_)?batches =", line)]
+    common = [line for line in reference["main"].splitlines() if not re.match(r" +(lam_|loss = recipe|batches)", line)]
     assert [line for line in common if line not in lines] == []
 
 
@@ -48,7 +49,22 @@ def test_common_part_of_method_scripts(script):
 def test_the_recipe_comes_in_through_one_import(script):
     text = (ROOT / f"{script}.py").read_text()
     assert text.count("laptop_recipe") == 1 and "globals()" not in text
-    assert len(re.findall(r"\brecipe\.\w", text)) <= 6
+    users = {name for name, source in definitions(script).items() if re.search(r"\brecipe\.\w|policy_crit", source)}
+    assert users == {"Args", "defaults", "networks", "main"}
+
+
+@pytest.mark.parametrize("script", METHODS)
+def test_args_names_the_inherited_flags_that_its_script_reads(script):
+    flags = importlib.import_module(script).Args
+    inherited = set(re.findall(r"\bargs\.(\w+)", (ROOT / f"{script}.py").read_text())) - flags.__annotations__.keys()
+    assert {word for word in re.findall(r"\w+", flags.__doc__) if hasattr(flags, word)} == inherited
+
+
+@pytest.mark.parametrize("script", METHODS)
+def test_no_part_of_our_scripts_counts_as_an_edit(script):
+    parts = edits.parts_of(ROOT / f"{script}.py")
+    ours = edits.original_of(parts)
+    assert not [part.name for part in parts if part.digest not in ours.get(part.name, "")], "python -m common.run.edits"
 
 
 @pytest.mark.parametrize("script", METHODS)

@@ -278,7 +278,7 @@ def test_lam_from_refuses_other_data_settings_and_code_of_stage_1(data_dir):
             python(f"{take} {flags}")
     with pytest.raises(UserError, match="no run with a finished latent action model"):
         python(f"mine.py {TINY} --lam-from runs")
-    edit("mine.py", "policy_criterion(F.mse_loss)", "policy_criterion(F.l1_loss)")
+    edit("mine.py", "Callable = F.mse_loss", "Callable = F.l1_loss")
     python(take)
     edit("mine.py", *LOSS)
     with pytest.raises(UserError, match="differs from its code in more than the policy"):
