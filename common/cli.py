@@ -215,6 +215,24 @@ def without_main() -> Iterator[None]:
 
 
 @contextlib.contextmanager
+def spawning() -> Iterator[None]:
+    """Within it, a process can spawn others even if it is a worker of the user's pool.
+
+    That of multiprocessing is a daemon, which may have no children lest they outlive it; ours end with their parent.
+    That of joblib has a start method that its children would not know.
+    """
+    process = multiprocessing.current_process()
+    was_daemon, method = process.daemon, multiprocessing.get_start_method(allow_none=True)
+    process.daemon = False
+    multiprocessing.set_start_method("spawn", force=True)
+    try:
+        yield
+    finally:
+        process.daemon = was_daemon
+        multiprocessing.set_start_method(method, force=True)
+
+
+@contextlib.contextmanager
 def watching_workers(flag: str | None, *signs: type[Exception]) -> Iterator[None]:
     """Within it, `signs` of a worker's death become a UserError. flag: the one that sets the number of workers."""
     try:
@@ -233,7 +251,7 @@ def start_worker() -> None:
 def process_pool(workers: int, flag: str | None) -> Iterator[ProcessPoolExecutor]:
     """Its processes end with this one. They are spawned, since neither CUDA nor OpenGL survives a fork."""
     context = multiprocessing.get_context("spawn")
-    with watching_workers(flag, BrokenProcessPool):
+    with watching_workers(flag, BrokenProcessPool), spawning():
         with ProcessPoolExecutor(workers, context, initializer=start_worker) as pool:
             yield pool
 

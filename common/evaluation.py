@@ -15,7 +15,7 @@ import torch
 from torch import Tensor, nn
 from tqdm import tqdm
 
-from common.cli import UserError, in_worker, watching_workers, without_main
+from common.cli import UserError, in_worker, spawning, watching_workers, without_main
 from common.data import HISTORY, NO_LABELS, Batch, Dataset, ordered
 from common.device import at_most_threads, autocast, on_cpu, without_cudnn_search
 from common.masks import unpack_masks
@@ -34,7 +34,7 @@ VIDEO_EPISODES = 4
 MIN_VARIANCE = 1e-10  # of actions in [-1, 1]; less is rounding
 
 
-@torch.inference_mode()
+@torch.no_grad()
 @without_cudnn_search()
 def outputs(
     function: Callable[[Batch], Tensor],
@@ -164,7 +164,7 @@ def shares(
 
     moves = []
     batches = (ordered(test_set, {*fields, "frames", "agent"}, t, device) for t in some)
-    with torch.inference_mode(), without_cudnn_search():
+    with torch.no_grad(), without_cudnn_search():
         for a, b in zip(*batches):
             # Both agents' places are kept from one of them: the other would leave its own in the picture.
             agents = unpack_masks(a["agent"] | b["agent"], test_set.image_size).movedim(2, -1) > 0  # (B, F, H, W, 1)
@@ -267,7 +267,7 @@ def check_rollouts(test_set: Dataset, args: Any) -> None:
 def simulators(make: Callable[[], gymnasium.Env], count: int) -> Iterator[gymnasium.vector.VectorEnv]:
     """Environments in a process each. UserError if one of the processes dies."""
     with watching_workers("--eval-envs", EOFError, ConnectionError):
-        with without_main():
+        with without_main(), spawning():
             envs = gymnasium.vector.AsyncVectorEnv([make] * count, context="spawn")  # CUDA does not survive a fork
         try:
             yield envs
@@ -333,7 +333,7 @@ def rollout(
             frames = np.repeat(observation[name][:, None], history, axis=1)
             total, success, running = np.zeros(num_envs), np.zeros(num_envs, bool), np.ones(num_envs, bool)
             while running.any():  # those that have ended go on, but do not count
-                with torch.inference_mode(), autocast(device):
+                with torch.no_grad(), autocast(device):
                     action = act(torch.from_numpy(frames).to(device)).float().clamp(-1, 1).cpu().numpy()
                 observation, reward, terminated, truncated, info = envs.step(action)
                 frames = np.concatenate([frames[:, 1:], observation[name][:, None]], axis=1)
@@ -402,6 +402,6 @@ def open_loop(
         control = not_measured(name, "no test episode has more than one transition")
     t = labelled if control[name] is None else later
     windows = np.array_split(test_set.around(t, range(1 - history, 1)), -(-len(t) // 128))
-    with torch.inference_mode(), autocast(device):
+    with torch.no_grad(), autocast(device):
         predicted = torch.cat([act(test_set.read("frames", each).to(device)).float().cpu() for each in windows]).numpy()
     return error("open_loop", predicted, t) | control

@@ -31,7 +31,7 @@ def frame_idm(model: nn.Module) -> SimpleNamespace | None:
     return SimpleNamespace(**parts) if len(parts) == len(names) and all(map(ismethod, parts.values())) else None
 
 
-@torch.inference_mode()
+@torch.no_grad()
 def by_frame(
     idm: Any,
     inputs: Callable[[Batch], Tensor],

@@ -85,7 +85,7 @@ def eigen_cam(model: Any, window: Tensor) -> Tensor:
     return F.interpolate(saliency, window.shape[-2:], mode="bilinear")[:, 0]
 
 
-@torch.inference_mode()
+@torch.no_grad()
 def strips(picture: Picture, name: str, runs: pd.DataFrame, data_dir: Path | None) -> None:
     """Ten consecutive held-out transitions: what the models predict, and where they look."""
     predicted: dict[str, Tensor] = {}

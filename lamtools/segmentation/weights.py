@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import ModuleType
 from unittest import mock
 
 import torch
@@ -89,6 +91,27 @@ def read_state_dict(path: Path) -> dict[str, Tensor]:
     return state
 
 
+@contextlib.contextmanager
+def sam_builder() -> Iterator[ModuleType]:
+    """`sam2.build_sam`, with Hydra set to its configs. Hydra is global, so a caller's own state returns afterwards."""
+    with contextlib.ExitStack() as stack:
+        try:
+            from hydra import initialize_config_module
+            from hydra.core.global_hydra import GlobalHydra
+            from hydra.core.singleton import Singleton
+            from hydra.version import VersionBase
+
+            stack.enter_context(mock.patch.dict(Singleton._instances))
+            for kind in (GlobalHydra, VersionBase):
+                Singleton._instances.pop(kind, None)
+            initialize_config_module("sam2", version_base="1.2")
+            from sam2 import build_sam
+        except ImportError as error:
+            advice = "see docs/install.md, or run: SAM2_BUILD_CUDA=0 pip install --no-build-isolation sam2==1.1.0"
+            raise UserError(f"SAM 2.1 needs the sam2 package ({error}); {advice}") from error
+        yield build_sam
+
+
 def load_predictor(checkpoint: Path | None, resolution: int, device: torch.device) -> nn.Module:
     """The package's SAM2VideoPredictor, which sees frames at `resolution` pixels (a multiple of 32).
 
@@ -96,19 +119,15 @@ def load_predictor(checkpoint: Path | None, resolution: int, device: torch.devic
     """
     if resolution <= 0 or resolution % 32:
         raise UserError(f"--resolution {resolution}: SAM needs a multiple of 32, such as 512 or 1024")
-    try:
-        from sam2.build_sam import HF_MODEL_ID_TO_FILENAMES, build_sam2_video_predictor
-    except ImportError as error:
-        command = "SAM2_BUILD_CUDA=0 pip install --no-build-isolation sam2==1.1.0"
-        raise UserError(f"SAM 2.1 needs the sam2 package ({error}); see docs/install.md, or run: {command}") from error
-    checkpoint = Path(checkpoint or download())
-    if not checkpoint.is_file():
-        raise UserError(f"--checkpoint {checkpoint}: no such file")
-    config, _ = HF_MODEL_ID_TO_FILENAMES[MODEL]
-    overrides = [f"++model.image_size={resolution}"]
-    # While it builds, the package fills its caches on any GPU that it sees, whatever the device.
-    with mock.patch.object(torch.cuda, "is_available", lambda: device.type == "cuda"):
-        predictor = build_sam2_video_predictor(config, device=device, hydra_overrides_extra=overrides)
+    with sam_builder() as builder:
+        checkpoint = Path(checkpoint or download())
+        if not checkpoint.is_file():
+            raise UserError(f"--checkpoint {checkpoint}: no such file")
+        config, _ = builder.HF_MODEL_ID_TO_FILENAMES[MODEL]
+        overrides = [f"++model.image_size={resolution}"]
+        # While it builds, the package fills its caches on any GPU that it sees, whatever the device.
+        with mock.patch.object(torch.cuda, "is_available", lambda: device.type == "cuda"):
+            predictor = builder.build_sam2_video_predictor(config, device=device, hydra_overrides_extra=overrides)
     try:
         predictor.load_state_dict(read_state_dict(checkpoint), strict=True)
     except Exception as error:  # another model's weights, or no weights at all

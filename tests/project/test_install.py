@@ -127,6 +127,13 @@ def test_a_missing_extra_is_named(site, monkeypatch):
         installation.require_extra("track", "wandb")
 
 
+def test_a_folder_of_logs_is_no_package(tmp_path, monkeypatch):
+    (tmp_path / "tracker/latest-run").mkdir(parents=True)
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(UserError, match=r"^tracker is not installed"):
+        installation.require_extra("track", "tracker")
+
+
 def test_commands_of_a_checkout(monkeypatch):
     monkeypatch.chdir(ROOT)
     assert installation.python_command("lapo.py", "a b") == "python lapo.py 'a b'"

@@ -8,6 +8,7 @@ import shutil
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -139,6 +140,17 @@ def test_frames_are_resized_as_the_package_resizes_them(checkpoint):
     found = (tracker.prepare(torch.from_numpy(frame[None])) * tracker.std + tracker.mean)[0].movedim(0, -1) * 255
     difference = np.abs(found.numpy() - np.asarray(Image.fromarray(frame).resize((128, 128)), np.float32))
     assert difference.max() < 1.01 and difference.mean() < 0.01
+
+
+def test_sam_loads_inside_a_hydra_program_and_leaves_it_its_configs(checkpoint, tmp_path):
+    import hydra
+
+    (tmp_path / "mine.yaml").write_text("env: push\n")
+    with mock.patch.dict(hydra.core.singleton.Singleton._instances):
+        hydra.core.global_hydra.GlobalHydra.instance().clear()
+        with hydra.initialize_config_dir(str(tmp_path), version_base=None):
+            assert weights.load_predictor(checkpoint, SIZE, torch.device("cpu")).image_size == SIZE
+            assert hydra.compose("mine").env == "push"
 
 
 def test_weights_that_cannot_be_had_end_in_one_line(tmp_path, monkeypatch):

@@ -25,7 +25,7 @@ from common.sim.distractors import DistractorConfig
 from common.sim.envs import make_env
 from common.sim.experts import load_expert
 from common.tasks import has_paper_episodes
-from lamtools.segmentation.weights import MODEL
+from lamtools.segmentation.weights import MODEL, sam_builder
 from trained import controls, probe_data, probes
 
 CPU = torch.device("cpu")
@@ -178,8 +178,8 @@ def test_branches_get_the_runs_masks_and_resume(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 def test_sam_tracks_the_branches_of_a_run_with_tracked_masks(simulated, tmp_path, monkeypatch):
-    build_sam = pytest.importorskip("sam2.build_sam")
-    predictor = build_sam.build_sam2_video_predictor(build_sam.HF_MODEL_ID_TO_FILENAMES[MODEL][0], device="cpu")
+    with sam_builder() as builder:
+        predictor = builder.build_sam2_video_predictor(builder.HF_MODEL_ID_TO_FILENAMES[MODEL][0], device="cpu")
     torch.save({"model": predictor.state_dict()}, tmp_path / "random.pt")
     test_set = Dataset(simulated / "data", "walker-run", "test")
     test_set.meta["sam masks"] = {"checkpoint": str(tmp_path / "random.pt"), "resolution": 64}

@@ -161,3 +161,10 @@ def test_a_deleted_run_is_replaced(finished, tmp_path, monkeypatch, capsys):
             wandb.teardown()
             server.shutdown()
     assert "the W&B run first was deleted" in capsys.readouterr().out
+
+
+def test_a_tag_that_is_too_long_ends_in_one_line(finished, tmp_path, monkeypatch):
+    monkeypatch.setenv("WANDB_TAGS", "short," + "x" * 65)
+    args = SimpleNamespace(env="push", wandb_project_name=None, wandb_entity=None)
+    with pytest.raises(UserError, match=r"^--track: .*WANDB_TAGS.* 64 characters[^\n]*$"):
+        Tracker(tmp_path, "id", args, {"script": "lapo"})
