@@ -454,6 +454,7 @@ def main(args: Args, given: Collection[str] = ()) -> None:
         return
     if args.starter and not is_begun and "quality" not in chosen:
         args = with_affordable_quality(args)
+    settings = {name: value for name, value in settings_of(args).items() if value or name not in OMITTED_IF_OFF}
     shards, jobs = plan_shards(args)
     if args.starter:
         begin_starter(args)
@@ -465,7 +466,6 @@ def main(args: Args, given: Collection[str] = ()) -> None:
                 cause = f"{args.backgrounds} has {len(names)} clips for the {split} split"
                 raise UserError(f"--num-videos {args.num_videos}: {cause}")
             print(f"The {split} split gets all its {len(names)} clips; the preset takes up to {args.num_videos}")
-    settings = {name: value for name, value in settings_of(args).items() if value or name not in OMITTED_IF_OFF}
     settings |= described | {"shards": shards}
     remedy = f"Repeat them to resume, take another --data-dir, or delete {args.folder}."
     keep_settings(args.folder / "meta.json", settings, remedy, settings_of(defaults(args.env, args.quick)))

@@ -32,7 +32,7 @@ from lamtools.segmentation.student import load_student
 from lamtools.segmentation.weights import load_predictor
 from trained.loading import dataset_meta
 
-NOW = 2  # the place of frame t in a branch, and of the first probed frame in an excerpt
+NOW = 2  # the place of frame t in a branch, and of the first probed frame in an excerpt; later for a longer history
 PROBED_STEPS = 32  # of an excerpt
 EXCERPT_FRAMES = NOW + PROBED_STEPS + 10  # LAPO-Slots looks ten steps ahead
 SPAN = 4
@@ -48,23 +48,24 @@ def expert_of(env: Any) -> Callable[[np.ndarray], np.ndarray]:
     return load_expert(env.task.name, "scripted" if is_meta_world(env.task.name) else "student")
 
 
-def play_excerpts(env: Any, rng: np.random.Generator) -> Iterator[Rows]:
+def play_excerpts(env: Any, rng: np.random.Generator, now: int = NOW) -> Iterator[Rows]:
     """Endless excerpts, each from a random part of a new episode of the expert."""
     expert = expert_of(env)
+    length = EXCERPT_FRAMES + now - NOW
     while True:
         observation, _ = env.reset(seed=int(rng.integers(2**63)))
-        start = rng.choice(range(0, env.max_steps + 2 - EXCERPT_FRAMES, PROBED_STEPS))
+        start = rng.choice(range(0, env.max_steps + 2 - length, PROBED_STEPS))
         for step in range(1, start + 1):
             observation, *_ = env.step(expert(observation["state"]), draw=step == start)
         rows = [observation]
-        while len(rows) < EXCERPT_FRAMES:
+        while len(rows) < length:
             rows[-1]["action"] = expert(rows[-1]["state"])
             rows.append(env.step(rows[-1]["action"])[0])
         rows[-1]["action"] = np.full_like(rows[0]["action"], np.nan)
         yield rows
 
 
-def play_branches(env: Any, rng: np.random.Generator) -> Iterator[Rows]:
+def play_branches(env: Any, rng: np.random.Generator, now: int = NOW) -> Iterator[Rows]:
     """Endless branches. After each, the expert continues from its state at t."""
     from common.sim.rendering import mujoco  # only here: it imports the simulators
 
@@ -76,13 +77,13 @@ def play_branches(env: Any, rng: np.random.Generator) -> Iterator[Rows]:
         for _ in range(PER_EPISODE):
             random_action = rng.uniform(-1, 1, env.action_space.shape).astype(np.float32)
             rows: Rows = []
-            for frame in range(NOW + 1 + SPAN):
-                action = expert(state) if frame <= NOW else random_action
+            for frame in range(now + 1 + SPAN):
+                action = expert(state) if frame <= now else random_action
                 observation, _, terminated, _, _ = env.step(action)
                 if rows:
                     rows[-1]["action"] = action
                 rows.append(observation | {"pose": env.data.qpos.copy(), "action": np.full_like(action, np.nan)})
-                if frame <= NOW:
+                if frame <= now:
                     state, is_solved = observation["state"], terminated
                     mujoco.mj_getState(env.model, env.data, physics, kind)
             mujoco.mj_setState(env.model, env.data, physics, kind)
@@ -94,7 +95,7 @@ def play_branches(env: Any, rng: np.random.Generator) -> Iterator[Rows]:
 
 class Kind(NamedTuple):
     name: str
-    play: Callable[[Any, np.random.Generator], Iterator[Rows]]
+    play: Callable[[Any, np.random.Generator, int], Iterator[Rows]]
     train_clips: str  # the split whose backgrounds the probe is fitted on
     seed: int
     frames: int  # of an episode
@@ -123,13 +124,14 @@ def check_size(kind: Kind, parent: Path, shards: int, per_shard: int, image_size
 
 
 def render_shards(
-    kind: Kind, parent: Path, meta: dict[str, Any], render: str, clips_dir: Path | None, count: int
+    kind: Kind, parent: Path, meta: dict[str, Any], render: str, clips_dir: Path | None, count: int, now: int = NOW
 ) -> Path:
     """Renders what is missing of `count` episodes. Returns their folder, named by a hash of settings and clips."""
     from common.sim.envs import make_test_env  # only here: it imports the simulators
 
     per_shard = -(-count // sum(SHARDS.values()))
     settings = {name: meta[name] for name in SETTINGS} | {"renders": [render], "shards": SHARDS, "per_shard": per_shard}
+    settings |= {name: meta[name] for name in ("camera", "agent") if name in meta} | ({"now": now} if now > NOW else {})
     clips_of = {"test": "test", "train": kind.train_clips}
     with contextlib.ExitStack() as stack:
         envs = {
@@ -150,7 +152,9 @@ def render_shards(
             for path in tqdm(missing, kind.name, unit="file", disable=None):
                 if not path.exists():
                     rng = np.random.default_rng([kind.seed, paths.index(path)])
-                    write_shard(path, itertools.islice(kind.play(envs[clips_of[path.parent.name]], rng), per_shard))
+                    write_shard(
+                        path, itertools.islice(kind.play(envs[clips_of[path.parent.name]], rng, now), per_shard)
+                    )
     return folder
 
 
@@ -220,6 +224,8 @@ def make_splits(
     meta = dataset_meta(run) if run else test_set.meta
     simulated = ["gt", "object"] if is_meta_world(meta["env"]) else ["gt"]
     files = {name: find_segmenter(meta, dataset, render, name, run) for name in names if name not in simulated}
-    folder = render_shards(kind, parent or dataset.parent, test_set.meta, render, clips_dir, count)
+    folder = render_shards(
+        kind, parent or dataset.parent, test_set.meta, render, clips_dir, count, max(NOW, test_set.history - 1)
+    )
     made = {name: segment(folder, render, meta[f"{name} masks"], file, device) for name, file in files.items()}
     return [*open_splits(folder, render, "+".join(made.get(name, name) for name in names)).values()]

@@ -70,7 +70,7 @@ def paper_episodes_probe(
     """`nmse_paper_episodes`: the least-squares probe, fitted and tested on excerpts of the paper's episodes."""
     samples = []
     for split in excerpts:
-        t = (split.episode_start[:-1, None] + NOW + np.arange(PROBED_STEPS)).ravel()
+        t = (split.episode_start[:-1, None] + split.meta.get("now", NOW) + np.arange(PROBED_STEPS)).ravel()
         t = t[split.frames_left(t) >= min(k, split.frames_left(t).max())]  # the others would get a smaller k
         samples += [latents(encode, fields, device, split, t, k), torch.from_numpy(split.rows["action"][t])]
     x, y, x_test, y_test = samples
@@ -85,20 +85,23 @@ def counterfactual_probes(
 ) -> dict[str, Any]:
     """How well z and its controls tell the branches' random actions. trained_offset: the largest k in training."""
 
+    now = branches[0].meta.get("now", NOW)
+    blind = partial(evaluation.without_future, history=branches[0].history)
+
     def features(split: Dataset, t: np.ndarray) -> dict[str, Any]:
         z = partial(latents, encode, fields, device, split)
         steps = [z(t + step) for step in range(SPAN if trained_offset < SPAN else 1)]
-        poses = split.load("pose").reshape(len(t), NOW + 1 + SPAN, -1)
+        poses = split.load("pose").reshape(len(t), now + 1 + SPAN, -1)[:, now - NOW :]
         motion = np.concatenate([poses[:, NOW, None], np.diff(poses, axis=1)], axis=1)
         return {
             "k1": steps[0],
             f"k{SPAN}": np.hstack(steps) if trained_offset < SPAN else z(t, SPAN),
-            "without_future": latents(lambda batch: encode(evaluation.without_future(batch)), fields, device, split, t),
+            "without_future": latents(lambda batch: encode(blind(batch)), fields, device, split, t),
             "pose_k1": motion[:, : NOW + 2].reshape(len(t), -1),
             f"pose_k{SPAN}": motion.reshape(len(t), -1),
         }
 
-    rows = [split.episode_start[:-1] + NOW for split in branches]
+    rows = [split.episode_start[:-1] + now for split in branches]
     train, test = map(features, branches, rows)
     y, y_test = (split.rows["action"][t] for split, t in zip(branches, rows))
     shards = np.searchsorted(branches[0].shard_start, rows[0], "right")

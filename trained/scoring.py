@@ -27,14 +27,14 @@ from common.run import format_metrics, origin, without_nan
 from common.run.folder import shorten
 from common.run.inputs import data_digests
 from common.run.settings import difference
-from common.tasks import needs_paper_episodes
+from common.tasks import TASKS, needs_paper_episodes
 from trained import probes
 from trained.probe_data import BRANCHES, PAPER_EPISODES, Kind, make_splits
 from trained.score_folder import SETTING, ScoreFolder, program_digest
 
-FLAGS = ("quick", "laptop", "variant", "probe_size", "eval_episodes", "eval_steps", "eval_envs", "clips_dir")
+FLAGS: tuple[str, ...] = ("quick", "laptop", "variant", "probe_size", "eval_episodes", "eval_steps", "eval_envs")
+FLAGS += ("clips_dir", "env_module")
 RECORDED = ("env", "seed", "distractors", "mask_source", "quick", "laptop", "probe_size", "eval_episodes", "eval_steps")
-WITH_LATER_STACK = [0, 1, 2, 3, 1, 2, 3]  # a window of four frames as one of seven, for k = 1
 READERS = ("__getitem__", "__getitems__", "read_items", "batch", "read", "windows")  # what makes a Dataset's items
 
 
@@ -92,19 +92,16 @@ class Scorer:
             )
         require_stored_items(dataset)
         self.dataset, self.device = dataset, choose_device(str(device))
-        self.fields = ["frames", "masks"] if "masks" in dataset.fields else ["frames"]
+        self.fields = [name for name in ("frames", "masks", "state") if name in dataset.fields]
         data_dir = dataset.folder.parents[1]
-        self.train_set, self.test_set = (
-            Dataset(data_dir, dataset.env, split, render=dataset.render, mask_source=dataset.mask_source)
-            for split in ("train", "test")
-        )
+        self.train_set, self.test_set = (self.reopened(data_dir, dataset.env, split) for split in ("train", "test"))
         self.train_set.offset = self.test_set.offset = dataset.offset
 
         chosen = flags if any(map(flags.get, PRESETS)) else dataset.meta | flags
         presets = [bool(chosen.get(preset)) for preset in PRESETS]
         if all(presets):
             raise UserError("quick and laptop are two presets; give one of them")
-        default = import_file(SCRIPTS["masklam"]).defaults(dataset.env, *presets)
+        default = import_file(SCRIPTS["masklam"]).defaults(dataset.env, *presets, argv=["--data-dir", str(data_dir)])
         flags |= {"distractors": dataset.render != "clean", "mask_source": dataset.mask_source}
         self.args = replace(default, seed=seed, data_dir=data_dir, **flags)
         validate_args(self.args)
@@ -116,6 +113,12 @@ class Scorer:
         if name is not None:
             self.folder = self.open_folder(name, Path(expand_home(runs_dir)), settings or {}, overwrite)
             self.code = program_digest(seed, with_arguments=not settings)
+
+    def reopened(self, data_dir: Path, env: str, split: str, mask_source: str | None = None) -> Dataset:
+        """A split with the render, masks, history and state that the model's dataset has."""
+        own, fields = self.dataset, [name for name in self.fields if name == "state"]
+        masks = mask_source or own.mask_source
+        return Dataset(data_dir, env, split, fields=fields, history=own.history, render=own.render, mask_source=masks)
 
     def open_folder(self, name: str, runs_dir: Path, settings: Mapping[str, Any], overwrite: bool) -> ScoreFolder:
         """The folder of the scores. Without a variant it is named after the flags and the model's settings."""
@@ -152,16 +155,17 @@ class Scorer:
             yield
 
     def rendered(self, kind: Kind, count: int) -> list[Dataset]:
-        """The splits of a probe that renders its own data; none if it is skipped, or the dataset holds recordings."""
-        if not count or self.dataset.render == "video":
+        """The splits of a probe that renders its own data; none if it is skipped, or no built-in expert can play."""
+        if not count or self.dataset.render == "video" or self.dataset.env not in TASKS:
             return []
         masks = self.dataset.mask_source if "masks" in self.fields else "gt"
-        return make_splits(kind, self.test_set, masks, count, self.args.clips_dir, self.device)
+        splits = make_splits(kind, self.test_set, masks, count, self.args.clips_dir, self.device)
+        return [self.reopened(each.folder.parents[1], each.env, each.split, each.mask_source) for each in splits]
 
     def score_latents(
         self, encode: Callable[[Batch], Any], branches: int = 2000, paper_episodes: int = 0
     ) -> dict[str, Any]:
-        """The linear probe and its controls. encode: a batch without its actions to the latent actions (B, d_z).
+        """The linear probe and its controls. encode: a batch without actions and rewards to z (B, d_z).
 
         branches: the samples of the counterfactual probe; 0 skips it, and recordings have none.
         paper_episodes: the episodes of `nmse_paper_episodes`, of which our records have 400; as in evaluate.py.
@@ -173,8 +177,9 @@ class Scorer:
             batch = {name: stored[name] for name in self.fields}
             if "masks" in batch:
                 batch["masks"] = unpack_masks(batch["masks"], self.dataset.image_size)[:, :, 0] > 0
-            if self.dataset.max_offset > 1 and batch["frames"].shape[1] < len(WITH_LATER_STACK):
-                batch = {name: window[:, WITH_LATER_STACK] for name, window in batch.items()}
+            if self.dataset.max_offset > 1 and batch["frames"].shape[1] == self.dataset.history + 1:  # k is 1
+                for name in batch.keys() - {"state"}:
+                    batch[name] = torch.cat([batch[name], batch[name][:, 1:]], dim=1)
             z = torch.as_tensor(encode({name: tensor.clone() for name, tensor in (batch | {"k": stored["k"]}).items()}))
             if z.ndim != 2 or len(z) != len(stored["k"]):
                 raise UserError(f"encode must return the shape ({len(stored['k'])}, d_z), not {tuple(z.shape)}")
@@ -210,13 +215,19 @@ class Scorer:
         return self.record("trained", "lam", metrics | evaluation.collapse(x))
 
     def score_policy(
-        self, act: Callable[[Tensor], Any], num_labels: int, history: int = 3, reset: Callable[[], Any] | None = None
+        self,
+        act: Callable[[Tensor], Any],
+        num_labels: int,
+        history: int | None = None,
+        reset: Callable[[], Any] | None = None,
     ) -> dict[str, Any]:
         """Plays our evaluation episodes. act: the last frames, uint8 (B, history, H, W, 3), to actions (B, A).
 
         num_labels: how many true actions the policy was trained with.
+        history: None is the dataset's.
         reset: for a policy with a state; it is called before each B episodes, which begin together.
         """
+        history = self.dataset.history if history is None else history
         check_number("history", history, TRAINING_RANGES["history"], is_whole=True)
         check_number("num_labels", num_labels, COUNT_OR_ZERO, is_whole=True)
         if self.dataset.render != "video":

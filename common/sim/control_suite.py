@@ -18,6 +18,7 @@ FACE_MARGIN = 0.1  # around the view, for the filtering of texels at the edges o
 MIN_CAMERA_HEIGHT = 0.05  # m above the floor
 PUSH_PROBABILITY = 0.02  # of each step
 BACKDROPS = ("grid", "background")  # the materials of floors and walls, through which the clip may show
+CAMERAS = {"quadruped": "y", "dog": "y-axis"}  # their first one is far away, or follows the ball
 LEVEL = np.array([(1, 0, 0), (0, 0, -1), (0, 1, 0)])  # the rotation of an upright camera that looks along y
 
 
@@ -39,11 +40,12 @@ class DCSEnv(DistractingEnv):
         self.model, self.data = self._env.physics.model.ptr, self._env.physics.data.ptr
         self.step_seconds = self._env.control_timestep()
         self.action_range = np.where(self.model.actuator_ctrllimited, self.model.actuator_ctrlrange.T, [[-1], [1]])
-        usual = "2" if self.task.name.startswith("quadruped") else "0"  # its first camera is far away
+        usual = CAMERAS.get(self.task.name.partition("-")[0], "0")
         self.view = scene.model_camera(self.model, " ".join(self.camera) or usual)
         self._camera_walk: CameraWalk | None = None
         extent = np.tan(np.radians(self.model.cam_fovy[self.view.fixedcamid] / 2))
         self._corners = (self._CORNERS * (extent, extent, 1)).T
+        self._terrain = self.model.geom_type == mujoco.mjtGeom.mjGEOM_HFIELD  # it has no material
         self._backdrops = [number for number in range(self.model.nmat) if self.model.mat(number).name in BACKDROPS]
         return sum(int(np.prod(spec.shape)) for spec in self._env.observation_spec().values())
 
@@ -91,11 +93,11 @@ class DCSEnv(DistractingEnv):
         result, masks = {}, None
         for render in self.renders:
             plain = data.cam_xpos[index].copy(), data.cam_xmat[index].copy()
-            colors = self.model.mat_rgba.copy()
+            colors = self.model.mat_rgba.copy(), self.model.geom_rgba.copy()
             if render == "distractor":
                 self._distract(along_x=abs(plain[1][2]) > abs(plain[1][5]))
             result[f"{render}/observation"] = self._offscreen.draw(render)[::-1].copy()
-            self.model.mat_rgba[:] = colors
+            self.model.mat_rgba[:], self.model.geom_rgba[:] = colors
             if self.masks:
                 if masks is None or self._camera_walk:  # from one place, both renders see the same of the agent
                     masks = self._masks(*self._offscreen.draw_segments())
@@ -123,7 +125,7 @@ class DCSEnv(DistractingEnv):
         GL = importlib.import_module("OpenGL.GL")  # only here: the backend must be chosen first
 
         self.model.mat_rgba[:, :3] = self._color_walk.rgb
-        self.model.mat_rgba[self._backdrops, 3] = self.task.floor_alpha
+        self.model.mat_rgba[self._backdrops, 3] = self.model.geom_rgba[self._terrain, 3] = self.task.floor_alpha
         if self._camera_walk:
             self._move_camera(self._camera_walk)
 

@@ -150,6 +150,7 @@ class Offscreen:
         self._pixels = {name: np.empty((side, side, 3), np.uint8) for name, side in sizes.items()}
         self._view = view
         self._visual_option = mujoco.MjvOption()
+        self._visual_option.flags[mujoco.mjtVisFlag.mjVIS_RANGEFINDER] = 0  # as in dm_control
         self.thread = RenderThread()
         with ENVIRON_LOCK:
             self.thread.call(lambda: self._start(sizes))

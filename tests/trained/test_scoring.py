@@ -316,3 +316,27 @@ def test_an_edited_program_gets_another_row_but_another_seed_does_not(data_dir):
         Path("train.py").write_text(f"lr = {rate}\nScorer('m', dataset, seed={seed}).score_policy(zeros, 20)")
         runpy.run_path("train.py", globals() | {"dataset": Dataset(data_dir, "planted", "train")}, "__main__")
     assert labels(Path("runs")) == ["m", "m", "m (code 2)"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("history", "max_offset"), [(1, 1), (6, 2)])
+def test_the_scorer_follows_the_datasets_history_and_state(simulated, history, max_offset):
+    shutil.copytree(simulated, ".", dirs_exist_ok=True)
+    dataset = Dataset(DATA, "walker-run", "train", fields=["state", "reward"], history=history, max_offset=max_offset)
+    np.testing.assert_array_equal(dataset[7]["state"], dataset.load("state")[7])
+    assert dataset[7]["reward"] == dataset.load("reward")[7]
+    scorer, windows = Scorer(None, dataset, **AS_THE_RUN), []
+
+    def encode(batch):
+        assert batch["frames"].shape[1:] == dataset[0]["frames"].shape and batch.keys() == {"frames", "state", "k"}
+        windows.append(batch["frames"].flatten(2).float())
+        return torch.cat([batch["state"], (windows[-1][:, history] - windows[-1][:, history - 1])[:, :2]], dim=1)
+
+    def act(frames):
+        assert frames.shape[1] == history
+        return torch.zeros(len(frames), 6)
+
+    assert scorer.score_latents(encode, branches=20)["counterfactual_k1"] > 0
+    blind, seeing = (each.diff(dim=1).any(2).all(0).tolist() for each in (windows[-1], windows[-2]))  # of the branches
+    assert all(seeing[:history]) and blind[:history] == [True] * (history - 1) + [False]
+    scorer.score_policy(act, 0)
