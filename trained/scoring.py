@@ -92,7 +92,7 @@ class Scorer:
             )
         require_stored_items(dataset)
         self.dataset, self.device = dataset, choose_device(str(device))
-        self.fields = [name for name in ("frames", "masks", "state") if name in dataset.fields]
+        self.fields: list[str] = [name for name in ("frames", "masks", "state") if name in dataset.fields]
         data_dir = dataset.folder.parents[1]
         self.train_set, self.test_set = (self.reopened(data_dir, dataset.env, split) for split in ("train", "test"))
         self.train_set.offset = self.test_set.offset = dataset.offset
