@@ -90,24 +90,21 @@ TASKS: dict[str, Task] = {
 NAMED_TASKS = TASKS | {name: _dcs(name) for name in OTHER_DCS}  # all but Gymnasium's
 
 
-def gymnasium_spec(name: str) -> Any:
-    """The EnvSpec of an id without its namespace, or None. `gymnasium.make` would import the module of `module:id`."""
-    specs = (spec for key, spec in gymnasium.registry.items() if key.rpartition("/")[2] == name)
-    return next((spec for spec in specs if spec.namespace != "masklam"), None)
+def gymnasium_specs() -> dict[str, Any]:
+    """Gymnasium's EnvSpecs by their ids without a namespace. Of two alike, the later one counts: it is the user's.
 
-
-def is_task(name: str) -> bool:
-    return name in NAMED_TASKS or bool(gymnasium_spec(name))
+    `gymnasium.make` must get a spec, since it would import the module of a name such as `module:id`.
+    """
+    return {key.rpartition("/")[2]: spec for key, spec in gymnasium.registry.items() if spec.namespace != "masklam"}
 
 
 def get_task(name: str) -> Task:
     """The task called `name`; UserError with those of similar names if there is none."""
     if name in NAMED_TASKS:
         return NAMED_TASKS[name]
-    if spec := gymnasium_spec(name):
+    if spec := gymnasium_specs().get(name):
         return Task(name, "gym", spec.max_episode_steps or Task.max_steps)
-    ids = [key.rpartition("/")[2] for key, spec in gymnasium.registry.items() if spec.namespace != "masklam"]
-    close = difflib.get_close_matches(name, [*NAMED_TASKS, *ids])
+    close = difflib.get_close_matches(name, [*NAMED_TASKS, *gymnasium_specs()])
     hint = f"; did you mean {' or '.join(close)}?" if close else "."
     ways = "Your own environment needs --env-module (docs/tasks.md). Videos: import_data.py"
     raise UserError(f"{name} is no data set and no task{hint} common/tasks.py lists the tasks. {ways}")

@@ -14,7 +14,7 @@ from common.cli import UserError
 from common.sim import scene
 from common.sim.base import GEOM, DistractingEnv, Step, flatten
 from common.sim.rendering import MASK, Offscreen, import_simulator, mujoco
-from common.tasks import gymnasium_spec
+from common.tasks import gymnasium_specs
 
 NOTHING = (-1, -1)  # the segment of the sky
 HIDDEN_GROUP = 5  # of geoms; MuJoCo draws the groups 0 to 2
@@ -143,7 +143,7 @@ class GymEnv(CompositedEnv):
     def _load(self) -> int:
         way_out = "record it, and see import_data.py"
         try:
-            self._env: Any = gymnasium.make(gymnasium_spec(self.task.name), -1, disable_env_checker=True)
+            self._env: Any = gymnasium.make(gymnasium_specs()[self.task.name], -1, disable_env_checker=True)
         except (gymnasium.error.Error, ImportError) as error:
             cause = " ".join(str(error).split())
             raise UserError(f"{self.task.name} does not start ({cause}); if it is not on MuJoCo, {way_out}") from error

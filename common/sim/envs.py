@@ -21,7 +21,7 @@ from common.sim.composited import DMWEnv, GymEnv
 from common.sim.control_suite import DCSEnv
 from common.sim.distractors import DistractorConfig, check_clips
 from common.sim.rendering import import_simulator
-from common.tasks import get_task, is_task, rollout_steps
+from common.tasks import NAMED_TASKS, get_task, gymnasium_specs, rollout_steps
 
 SUITES = {"dcs": DCSEnv, "dmw": DMWEnv, "gym": GymEnv}
 
@@ -37,7 +37,7 @@ def register(env: str, module: str | None) -> None:
             importlib.import_module(name)
         except (ImportError, TypeError) as error:  # the latter is for a name that begins with a dot
             raise UserError(f"--env-module {module} cannot be imported ({error})") from error
-    if not is_task(env) and importlib.util.find_spec("gymnasium_robotics"):
+    if env not in NAMED_TASKS | gymnasium_specs() and importlib.util.find_spec("gymnasium_robotics"):
         with contextlib.redirect_stderr(io.StringIO()):  # it prints a note on its releases
             import_simulator("gymnasium_robotics")
 

@@ -177,6 +177,11 @@ def test_a_task_without_an_expert_says_how_to_give_one():
         python("masklam.py --env finger-spin")
 
 
+def test_the_built_in_expert_never_takes_the_place_of_the_users():
+    make("--env cheetah-run --expert random")
+    assert research.parsed("masklam.py --env cheetah-run --quick").data_dir == Path("data")
+
+
 def test_an_own_dataset_brings_its_preset_and_recordings_of_that_name_do_not(data_dir):
     make("--env Hopper-v5 --expert random --data-dir sets")
     for script in ("masklam.py", "lapo.py", "baselines/bc.py", "baselines/idm.py"):

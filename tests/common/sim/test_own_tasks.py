@@ -1,5 +1,7 @@
 """Tasks beyond the paper's: all start, the mask is the agent, and cameras, actions and physics are the task's."""
 
+import dataclasses
+
 import gymnasium
 import numpy as np
 import pytest
@@ -125,6 +127,12 @@ def test_fetch_shows_its_goal_and_not_its_action():
         drawn = env._offscreen.scenes["color"]
         geoms = [geom.objid for geom in drawn.geoms[: drawn.ngeom] if geom.objtype == mujoco.mjtObj.mjOBJ_GEOM]
         assert geoms and (env.model.body_mocapid[env.model.geom_bodyid[geoms]] < 0).all()
+
+
+def test_a_users_id_counts_before_a_built_in_one_of_that_name(monkeypatch):
+    spec = dataclasses.replace(gymnasium.spec("Reacher-v5"), id="lab/Hopper-v5")
+    monkeypatch.setitem(gymnasium.registry, spec.id, spec)
+    assert make_env("Hopper-v5", renders=()).action_space.shape == (2,)
 
 
 def test_flags_overrule_the_agent_and_the_camera():
