@@ -95,7 +95,8 @@ def gymnasium_specs() -> dict[str, Any]:
 
     `gymnasium.make` must get a spec, since it would import the module of a name such as `module:id`.
     """
-    return {key.rpartition("/")[2]: spec for key, spec in gymnasium.registry.items() if spec.namespace != "masklam"}
+    copies = ("masklam", "phys2d", "tabular")  # our own ids, and Gymnasium's versions for JAX
+    return {key.rpartition("/")[2]: spec for key, spec in gymnasium.registry.items() if spec.namespace not in copies}
 
 
 def get_task(name: str) -> Task:
