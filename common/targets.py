@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import copy
+import pickle
+import random
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
@@ -61,7 +63,7 @@ def stored_targets(
     before = random_state(device)
     together = targets(batch).cpu()
     row = targets({field: tensor[:1] for field, tensor in batch.items()})[0].cpu()
-    if not before.equal(random_state(device)) or row.dist(together[0]) > TOLERANCE * row.norm():
+    if before != random_state(device) or row.dist(together[0]) > TOLERANCE * row.norm():
         return None
     frames, t = int(dataset.shard_start[-1]), dataset.transitions
     if frames * row.nbytes > min(MAX_GB * 1e9, shutil.disk_usage(run.dir).free / 2):
@@ -79,7 +81,7 @@ def stored_targets(
     return table
 
 
-def random_state(device: torch.device) -> Tensor:
-    """The state of torch's generators on the CPU and on this device."""
-    states = [torch.get_rng_state(), *([torch.cuda.get_rng_state(device)] if device.type == "cuda" else [])]
-    return torch.cat(states)
+def random_state(device: torch.device) -> bytes:
+    """The state of the global generators: Python's, NumPy's, and torch's on the CPU and on this device."""
+    of_torch = [torch.get_rng_state(), *([torch.cuda.get_rng_state(device)] if device.type == "cuda" else [])]
+    return pickle.dumps([random.getstate(), np.random.get_state(), torch.cat(of_torch).numpy()])

@@ -1,6 +1,7 @@
 """Targets of a frozen network are computed once, and are those that each batch would get."""
 
 import itertools
+import random
 from types import SimpleNamespace
 
 import numpy as np
@@ -60,6 +61,11 @@ def test_each_transition_is_computed_once(start, dataset, tmp_path):
 @pytest.mark.parametrize("function", [with_slight_noise, with_the_neighbor])
 def test_targets_that_vary_are_computed_for_each_batch(function, dataset, tmp_path):
     assert computed_rows(function, dataset, tmp_path, 3, start=2) > 2 * len(dataset)
+
+
+@pytest.mark.parametrize("draw", [random.random, np.random.rand])
+def test_an_augmentation_that_draws_without_torch_is_repeated_too(draw, dataset, tmp_path):
+    assert computed_rows(lambda batch: plain(batch) + 0 * draw(), dataset, tmp_path, 3) > 2 * len(dataset)
 
 
 def test_a_short_stage_and_large_targets_keep_nothing(dataset, tmp_path, monkeypatch):
