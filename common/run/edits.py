@@ -106,12 +106,17 @@ def network_names(parts: list[Part]) -> set[str]:
     return names
 
 
-def unused_code(parts: list[Part], args: Any, built: Collection[str]) -> list[Part]:
+def facts_of(args: Any) -> dict[str, Any]:
+    """What the conditions of a script read. `defaults` has names of its own for two of them."""
+    flags = {f"args.{name}": value for name, value in vars(args).items()}
+    return flags | {"quick": args.quick, "dmw": is_meta_world(args.env)}
+
+
+def unused_code(parts: list[Part], facts: Mapping[str, Any], built: Collection[str]) -> list[Part]:
     """The functions, classes and constants that a run does not reach. built: the classes of its networks."""
-    facts = {f"args.{name}": value for name, value in vars(args).items()}
-    facts |= {"quick": args.quick, "dmw": is_meta_world(args.env)}  # as `defaults` names them
     networks, code = network_names(parts), [part for part in parts if not part.is_flag]
-    left_out = {"policy_and_decoder"} if args.decode_first else set()  # it runs, but its networks do not train
+    decodes_first = facts.get("args.decode_first")
+    left_out = {"policy_and_decoder"} if decodes_first else set()  # it runs, but its networks do not train
     reached: set[Part] = set()
     waiting = [part for part in code if part.name in {"", "main", *built}]
     while waiting:
@@ -120,7 +125,7 @@ def unused_code(parts: list[Part], args: Any, built: Collection[str]) -> list[Pa
         names = set(mentions(part.node, facts)) - left_out
         # These parts only offer networks, and `built` says which were taken. The recipe's policy is built later.
         offers_networks = part.name in {"", "networks", *built}
-        if offers_networks and not (args.decode_first and ".HistoryPolicy" in names):
+        if offers_networks and not (decodes_first and ".HistoryPolicy" in names):
             names -= networks
         waiting += [each for each in code if each.name in names and each not in reached]
     return [part for part in code if part not in reached]
@@ -147,7 +152,7 @@ class Usage:
 def usage(script: Path, args: Any, default: Any, built: Collection[str]) -> Usage:
     """What a run with these arguments and networks uses of its script."""
     parts = parts_of(script)
-    ours, left_out = original_of(parts), unused_code(parts, args, built)
+    ours, left_out = original_of(parts), unused_code(parts, facts_of(args), built)
     dead = {name for part in left_out for name in mentions(part.node, {})}
     dead -= {name for part in parts if part not in left_out for name in mentions(part.node, {})}
     unused_names = {part.name for part in left_out}
@@ -162,6 +167,17 @@ def usage(script: Path, args: Any, default: Any, built: Collection[str]) -> Usag
         elif part.name or not unused_names.intersection(mentions(part.node, {})):
             used.append(part)
     return Usage(left_out, unused, used)
+
+
+def switch_for(name: str, script: Path, args: Any, built: Collection[str]) -> str | None:
+    """The one change to a command with which a run would reach this function or constant; None if there is none."""
+    parts, facts = parts_of(script), facts_of(args)
+    for fact, value in facts.items():
+        is_switch = isinstance(value, bool) and fact != "args.decode_first"  # that one needs many flags more
+        if is_switch and name not in [part.name for part in unused_code(parts, facts | {fact: not value}, built)]:
+            flag = fact.removeprefix("args.").replace("_", "-")
+            return "an --env of Meta-World" if fact == "dmw" else f"--{'no-' * value}{flag}"
+    return None
 
 
 def add_parts(records: dict[str, dict[str, str]], name: str, script: Path) -> None:

@@ -144,6 +144,18 @@ def test_what_a_constructor_sets_stays_and_other_layers_are_orthogonal(preset, s
     torch.testing.assert_close(hidden @ hidden.T, torch.eye(256), atol=0.05, rtol=0)
 
 
+@pytest.mark.slow
+def test_each_start_of_the_slots_keeps_what_a_constructor_sets(train):
+    shutil.copy(ROOT / "lapo_slots.py", "mine.py")
+    line = "        self.idm = networks"
+    edit("mine.py", line, f"        nn.init.constant_(self.slots.project[1].bias, 0.5)\n{line}")
+    small = "--dino-model test_vit --dino-weights random --dino-image-size 32 --slot-dim 8 --lam-labels 60"
+    train(f"--laptop {small} --slots-starts 2 --slots-updates 1 --slots-lr 0")
+    first, second = weights("slots-1"), weights("slots-2")
+    assert (first["project.1.bias"] == 0.5).all() and not first["project.3.bias"].any()
+    assert not first["project.1.weight"].equal(second["project.1.weight"])
+
+
 def test_a_network_that_is_built_already_keeps_weights_of_its_own():
     network = torch.nn.Sequential(*(torch.nn.Linear(8, 8) for _ in range(3)))
     torch.nn.init.ones_(network[0].weight)
@@ -213,6 +225,7 @@ FLAG = "    slope: float = 0.1\n    idm_scale: int"
     ("names", "changes"),
     [
         ("ForwardModel", [("torch.tanh(self.decoder", "torch.sin(self.decoder")]),
+        ("InverseModel", [("window[:, CURRENT], window[:, LATER]", "window[:, LATER], window[:, CURRENT]")]),
         ("Encoder", [("nn.Flatten(), nn.ReLU()", "nn.Flatten()")]),
         ("policy_loss", [("args).mean()}", "args).sum()}")]),
         ("swish, ResidualBlock", [("class ResidualBlock", SWISH), (GELU[0], "swish(self.conv1(")]),
@@ -230,18 +243,20 @@ def test_a_run_that_would_use_no_edit_is_refused(names, changes, train):
 
 
 @pytest.mark.parametrize(
-    ("name", "old", "new", "refused", "accepted"),
+    ("name", "old", "new", "flags", "way_on"),
     [
-        ("the default of lam_lr", "lam_lr: float = 6e-4", "lam_lr: float = 3e-4", "--laptop", "--laptop --lam-lr 1e-4"),
-        ("QUICK", '"decoder_updates": 2000', '"decoder_updates": 20', "--laptop", "--quick"),
-        ("masked_error", "target).square()", "target).abs()", "--quick --no-loss-mask", "--quick"),
+        ("the default of lam_lr", "lam_lr: float = 6e-4", "lam_lr: float = 3e-4", "--laptop", "--lam-lr 1e-4"),
+        ("the default of lam_epochs", "epochs: float = 2", "epochs: float = 0.02", "--quick", "--lam-updates None"),
+        ("DMW", '"lam_epochs": 4', '"lam_epochs": 5', "--quick", None),
+        ("masked_error", "target).square()", "target).abs()", "--laptop --no-loss-mask", "--loss-mask"),
     ],
 )
-def test_an_edit_that_the_flags_leave_out_is_refused(name, old, new, refused, accepted, train):
+def test_an_edit_that_the_flags_leave_out_is_refused(name, old, new, flags, way_on, train):
     edit("mine.py", old, new)
-    with pytest.raises(UserError, match=rf"would not use your edit of {name}\."):
-        train(refused)
-    assert train(accepted)[1] == []
+    advice = way_on.split()[0] if way_on else "an --env of Meta-World"
+    with pytest.raises(UserError, match=rf"would not use your edit of {name}\..*[Gg]ive {advice} "):
+        train(flags)
+    assert not way_on or train(f"{flags} {way_on}")[1] == []
 
 
 def test_an_edit_of_our_own_script_is_refused_too(train, monkeypatch):
