@@ -187,6 +187,9 @@ def note_differences(runs: list[dict]) -> None:
     def frames(run: dict) -> tuple:
         return run["env"], run["render"], [flag for flag in run["flags"] if flag in ("--quick", "--laptop")]
 
+    def lineage(run: dict) -> tuple:  # today's code gets no number, however many runs the earlier code has
+        return run["method"], run["line"]["variant"], EARLIER_CODE in run["notes"]
+
     def dataset_recipe(run: dict) -> tuple:
         return frames(run), dataset_settings(run["line"]), run["line"]["data"].get("clips")
 
@@ -197,12 +200,10 @@ def note_differences(runs: list[dict]) -> None:
     controls = [run for run in runs if run["line"].get("is_control")]
     note_versions(controls, "version", lambda run: run["line"].get("digests"), lambda run: (name_of(run), run["env"]))
     runs = [run for run in runs if not run["line"].get("is_control")]
-    dataset = with_digests(runs, r"\S+ (frames|actions)", dataset_recipe)
+    dataset = with_digests(runs, ".* (frames|actions)", dataset_recipe)
     masks = with_digests(runs, ".* masks", lambda run: (dataset(run), run["masks"], run["line"]["masks"]))
     note_defaults(runs)
-    note_versions(
-        runs, "code", lambda run: run["line"].get("code"), lambda run: (run["method"], run["line"]["variant"])
-    )
+    note_versions(runs, "code", lambda run: run["line"].get("code"), lineage)
     note_versions(runs, "dataset", dataset, lambda run: (frames(run), run["line"]["data"].get("backgrounds")))
     note_versions(runs, "masks", masks, lambda run: (dataset(run), run["masks"]))
     note_versions(runs, "weights", weights, name_of)

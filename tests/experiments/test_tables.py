@@ -137,7 +137,7 @@ def test_join_averages_a_methods_versions_of_code_and_nothing_else(capsys):
     runs += [write_run(RUNS, "mine", "push", "default", 3, 0.9, code="Run()", stored={"data.seed": 5})]
     runs += [write_run(RUNS, "other", "push", "default", seed, 0.5, code=f"x = {seed}") for seed in (1, 2)]
     make_figures.main(make_figures.Args(compare=runs))
-    assert "mine (earlier code, code 2)" in capsys.readouterr().out
+    assert "mine (earlier code)" in capsys.readouterr().out
     make_figures.main(make_figures.Args(compare=runs, join=["mine"]))
     out = capsys.readouterr().out
     rows = dict(re.findall(r"^\| ((?:mine|other).*?) +\| \d +\| ([\d.]+)", out, re.MULTILINE))
