@@ -11,6 +11,7 @@ import pandas as pd
 
 from common.intervals import mean_interval
 from lamtools.experiments.paper import SUITES
+from lamtools.experiments.rows import EARLIER_CODE
 
 METRICS = {  # the title and the decimals
     "nmse": ("NMSE", 3),
@@ -194,6 +195,7 @@ def footnotes(runs: pd.DataFrame) -> list[str]:
             versions = [note for note in run["notes"] if re.fullmatch(r"(code|dataset|masks|weights|run) \d+", note)]
             join = f"; if it computes the same, make_figures.py --join {run['method']} averages all versions"
             remarks += [f"{note} is that of {folder}" + join * note.startswith("code") for note in versions]
+            remarks += [f"its code has changed since{join}"] * (EARLIER_CODE in run["notes"])
         if run["masks"] == "GT" and (run["method"] == "LinearLAM" or "--input-mask" in run["flags"]):
             remarks.append("it sees no background, so its background share is 0 by construction")
         lines += [f"{run['label']} on {run['env']}: {remark}" for remark in remarks if isinstance(remark, str)]
