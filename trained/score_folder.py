@@ -18,18 +18,29 @@ SETTING = "model."  # what the names of the user's own settings begin with, in a
 ROUNDING = 1e-5  # relative, between two scorings of the same model
 
 
-def program_digest(seed: int, with_arguments: bool) -> str:
-    """A digest of the user's running program, apart from its seed. It is empty in a notebook, and in evaluate.py.
-
-    with_arguments: whether its command line counts, for lack of other knowledge of the model's settings.
-    """
+def program_digest() -> str:
+    """A digest of the user's running program, apart from its seed. It is empty in a notebook, and in evaluate.py."""
     path = Path(getattr(sys.modules["__main__"], "__file__", None) or "").resolve()
-    if path.suffix != ".py" or not path.is_file() or path == (ROOT / "evaluate.py").resolve():
-        return ""
-    line = " ".join(sys.argv[1:]) if with_arguments else ""
+    is_program = path.suffix == ".py" and path.is_file() and path != (ROOT / "evaluate.py").resolve()
+    return code_digest(path) if is_program else ""
+
+
+def arguments_of(command: str, seed: int) -> list[str]:
+    """The arguments that a recorded command gave its program, without the seed."""
+    line = re.sub(r"^python( -\S+)* \S+|\S*seed[ =]\d+", "", command)
     # A seed without a name is a number that follows no flag.
-    words = re.sub(rf"(--\S+ (?!-)\S+)|(?<!\S){seed}(?!\S)", r"\1", re.sub(r"\S*seed[ =]\d+", "", line)).split()
-    return hashlib.sha256(ascii([code_digest(path), words]).encode()).hexdigest()[:16]
+    return re.sub(rf"(--\S+ (?!-)\S+)|(?<!\S){seed}(?!\S)", r"\1", line).split()
+
+
+def programs_of(result: dict[str, Any], settings: dict[str, Any]) -> str:
+    """A digest of the programs that made a folder's scores. If they name no settings, their arguments count too."""
+    has_settings = any(name.startswith(SETTING) for name in settings)
+    programs = {
+        ascii([stage["code"], [] if has_settings else arguments_of(stage["command"], settings["seed"])])
+        for stage in result.get("stages", {}).values()
+        if stage.get("code")
+    }
+    return hashlib.sha256(" ".join(sorted(programs)).encode()).hexdigest()[:12]
 
 
 def is_same(old: Any, new: Any) -> bool:

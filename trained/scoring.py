@@ -112,7 +112,7 @@ class Scorer:
         self.folder = None
         if name is not None:
             self.folder = self.open_folder(name, Path(expand_home(runs_dir)), settings or {}, overwrite)
-            self.code = program_digest(seed, with_arguments=not settings)
+            self.code = program_digest()
 
     def reopened(self, data_dir: Path, env: str, split: str, mask_source: str | None = None) -> Dataset:
         """A split with the render, masks, history and state that the model's dataset has."""

@@ -14,6 +14,7 @@ from common.installation import SCRIPTS
 from common.run import read_metrics
 from common.run.code import changed_files, code_of, flag_names
 from trained.loading import candidates, output_folder
+from trained.score_folder import programs_of
 
 Line = dict[str, Any]
 RESULTS = Path(__file__).with_name("results")
@@ -60,7 +61,7 @@ def describe(folder: Path) -> Line:
     line["args"] = {name: value for name, value in stored.items() if not name.startswith("data.")}
     line |= {"data": data, "masks": masks, "code": code_hash(folder)}
     if result.get("external"):  # it keeps no copy of its code
-        line["code"] = " ".join(sorted({stage.get("code", "") for stage in stages.values()}))
+        line["code"] = programs_of(result, stored)
     line["commits"] = {name: stage.get("commit") for name, stage in stages.items()}
     line["minutes"] = {name: stage.get("minutes") for name, stage in stages.items()}
     line |= {

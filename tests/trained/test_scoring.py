@@ -293,14 +293,16 @@ def test_an_nmse_joins_only_the_policies_that_its_own_scorer_has_recorded(data_d
 def test_without_settings_a_programs_arguments_tell_models_apart(line, data_dir, monkeypatch):
     Path("train.py").write_text("Scorer('m', dataset, seed=seed).score_policy(zeros, 20)")
     for seed, rate in ((1, 1), (2, 1), (3, 2)):
-        monkeypatch.setattr("sys.argv", ["train.py", *line.format(seed=seed, rate=rate).split()])
+        monkeypatch.setattr(
+            "sys.orig_argv", ["python", *["-u"] * (seed == 2), "train.py", *line.format(seed=seed, rate=rate).split()]
+        )
         names = {"dataset": Dataset(data_dir, "planted", "train"), "seed": seed}
         runpy.run_path("train.py", globals() | names, "__main__")
     assert labels(Path("runs")) == ["m", "m", "m (code 2)"]
 
 
 def test_other_settings_of_a_model_are_other_rows(data_dir, monkeypatch):
-    monkeypatch.setattr("sys.argv", ["train.py"])
+    monkeypatch.setattr("sys.orig_argv", ["python", "train.py"])
     dataset = Dataset(data_dir, "planted", "train")
     for seed, rate in ((1, 0.1), (2, 0.1), (1, 0.2), (3, None)):
         settings = {"lr": rate, "seed": seed} if rate else None
