@@ -66,7 +66,10 @@ def own_user_cache(tmp_path_factory):
 @pytest.fixture(scope="session", autouse=True)
 def as_if_committed():
     """Stored runs must open with a script that is being edited: that is when their tests matter."""
-    with mock.patch("common.run.code.has_local_edits", return_value=False):
+    with (
+        mock.patch("common.run.code.has_local_edits", return_value=False),
+        mock.patch("common.run.edits.is_edited", return_value=False),
+    ):
         yield
 
 

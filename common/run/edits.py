@@ -75,6 +75,13 @@ def original_of(parts: list[Part]) -> dict[str, str]:
     return max(read_json(OUR_PARTS).values(), key=overlap)
 
 
+def is_edited(script: Path) -> bool:
+    """Whether a method script has a part that none of the project's versions of it had. This needs no git."""
+    parts = parts_of(script)
+    original = original_of(parts)
+    return any(part.digest not in original.get(part.name, "") for part in parts)
+
+
 def outcome(test: ast.expr, facts: Mapping[str, Any]) -> bool | None:
     """Whether a condition such as `not args.augment` holds; None if the facts do not tell."""
     if isinstance(test, ast.UnaryOp) and isinstance(test.op, ast.Not):

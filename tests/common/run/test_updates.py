@@ -14,8 +14,10 @@ from research import edit, python
 
 from common import evaluation, pictures
 from common.cli import UserError, read_json, write_json
-from common.run import code, read_metrics
+from common.installation import METHODS, SCRIPTS
+from common.run import code, edits, read_metrics
 from common.run.code import has_local_edits
+from common.run.edits import is_edited
 from lamtools.experiments.records import describe
 from lamtools.experiments.rows import name_rows
 from trained.control import Controller
@@ -212,6 +214,19 @@ def test_a_run_without_outputs_does_not_load_with_an_edited_script_of_ours(monke
         TrainedRun(LAPO, "cpu")
     change_result(LAPO, stages={"lam": {"commit": ""}})  # as for a copy in another folder that has kept its name
     with pytest.raises(UserError, match="outside a checkout; name the file"):
+        TrainedRun(LAPO, "cpu")
+
+
+def test_a_run_without_outputs_does_not_load_with_an_edit_that_git_does_not_show(monkeypatch):
+    assert not any(is_edited(SCRIPTS[name]) for name in METHODS), "run `python -m common.run.edits`"
+    python(f"lapo.py {TINY} --stages lam")
+    change_result(LAPO, stages={"lam": {"commit": "09d9169"}})
+    (LAPO / "outputs.json").unlink()
+    monkeypatch.setattr(edits, "is_edited", is_edited)
+    monkeypatch.setitem(SCRIPTS, "lapo", Path("mine.py").rename("lapo.py"))
+    TrainedRun(LAPO, "cpu")
+    edit("lapo.py", "return self.idm(window)", "return self.idm(window).tanh()")
+    with pytest.raises(UserError, match="the project has local edits"):
         TrainedRun(LAPO, "cpu")
 
 
