@@ -51,6 +51,8 @@ def policies_of(line: Line) -> dict[int, dict[str, Any]]:
             env = line["env"]
             has_score = "success_rate" in policy if is_meta_world(env) else policy.get("normalised_paper") is not None
             score = TASKS[env].paper_score(policy) if has_score else None
+            if env not in TASKS:  # a user's task
+                score = policy.get("normalised_data")
             actions = line.get(f"decoder-{labels}") or line.get(f"idm-{labels}", {})
             errors = {f"action_{key}": value for key, value in actions.items() if key in ("nmse", "nmse_reason")}
             policies[int(labels)] = policy | errors | {"labels": int(labels), "score": score}
