@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import math
+from collections.abc import Iterable
 
 import numpy as np
 
@@ -18,7 +19,9 @@ MAX_REPEATS = 8  # a picture that stays for more frames is a pause, or frozen
 NOISE = 12  # levels by which a codec changes a picture that stays
 # The limits of `unevenness`, which is twice the share of repeats. Irregular ones may be an agent's short pauses.
 MAX_REGULAR, MAX_IRREGULAR = 0.05, 0.4
+JITTER = 1 / 6  # of that unevenness, which remains at the camera's own rate since some pictures arrive late
 MAX_STRIDE = 30  # that is suggested
+Samples = list[tuple[Recording, np.ndarray]]  # recordings, each with its `new_pictures`
 
 
 def new_pictures(peaks: np.ndarray) -> np.ndarray:
@@ -37,25 +40,34 @@ def unevenness(pictures: np.ndarray, stride: int) -> float:
     return float(abs(counts / counts.mean() - 1).mean()) if len(counts) > 1 and counts.any() else math.nan
 
 
+def usual_unevenness(samples: Samples, strides: Iterable[int]) -> float:
+    """The median over recordings, each at its stride; NaN if unknown."""
+    values = [unevenness(pictures, stride) for (_, pictures), stride in zip(samples, strides)]
+    return float(np.nanmedian(values)) if np.isfinite(values).any() else math.nan
+
+
 def intervals(pictures: np.ndarray) -> list[int]:
     """The frames from each repeat to the next, where the scene moves all the while."""
     pairs = itertools.pairwise(np.flatnonzero(np.diff(pictures) == -1))
     return [int(after - before) for before, after in pairs if np.isfinite(pictures[before:after]).all()]
 
 
-def check_slow_camera(samples: list[tuple[Recording, np.ndarray]], args: Settings) -> None:
-    """Refuses repeats that make the steps uneven. samples: recordings, each with its `new_pictures`."""
+def check_slow_camera(samples: Samples, args: Settings) -> None:
+    """Refuses repeats that make the steps uneven."""
     samples = [(one, pictures) for one, pictures in samples if unevenness(pictures, stride_of(one, args)) >= 0]
     if sum(np.nansum(pictures) for _, pictures in samples) < 10:
         return
     spacing = np.array([interval for _, pictures in samples for interval in intervals(pictures)])
     is_regular = len(spacing) >= 5 and np.mean(abs(spacing - np.median(spacing)) <= 1) >= 0.8
-    values = [unevenness(pictures, stride_of(one, args)) for one, pictures in samples]
-    if not (max(values) > MAX_REGULAR if is_regular else np.mean(values) > MAX_IRREGULAR):
+    limit = MAX_IRREGULAR
+    if is_regular:
+        samples = [(one, pictures) for one, pictures in samples if intervals(pictures)]
+        limit = max(MAX_REGULAR, JITTER * usual_unevenness(samples, itertools.repeat(1)))
+    if not usual_unevenness(samples, (stride_of(one, args) for one, _ in samples)) > limit:
         return
-    recording, pictures = samples[np.argmax(values)]
+    recording, pictures = max(samples, key=lambda sample: unevenness(sample[1], 1))
     advice = "if these are the agent's own pauses, "
-    strides = (stride for stride in range(2, MAX_STRIDE + 1) if unevenness(pictures, stride) <= MAX_REGULAR / 2)
+    strides = (each for each in range(2, MAX_STRIDE + 1) if usual_unevenness(samples, itertools.repeat(each)) <= limit)
     if is_regular and (stride := next(strides, None)):
         advice = f"for even steps take --stride {stride}{' instead of --fps' if args.fps else ''}, or "
     raise UserError(

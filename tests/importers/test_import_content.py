@@ -89,7 +89,7 @@ def test_motion_outside_the_crop_of_either_camera(load, axes):
 @pytest.mark.slow
 @pytest.mark.skipif(not (SHARED / "lerobot/g1-bottle").exists(), reason="needs real recordings")
 def test_real_recordings(load):
-    robot = SHARED / "lerobot/g1-bottle", "--episodes", "88:96", "--fps", 10
+    robot = SHARED / "lerobot/g1-bottle", "--episodes", "88:96", "--fps", 15
     assert "warning: the center crop cuts off" in load(*robot, kind="lerobot")[1]
     assert "warning" not in load(*robot, "--fit", "squash", kind="lerobot")[1]
     assert "warning" not in load(SHARED / "davis/DAVIS/JPEGImages/480p", kind="videos")[1]

@@ -164,7 +164,9 @@ def test_a_robot_on_the_hub(tmp_path, monkeypatch, version, tag):
 def test_a_real_robot(tmp_path):
     """Three episodes of a Unitree G1: AV1, 30 frames per second, 26 joint actions."""
     source = first_existing(SHARED / "lerobot/g1-three", otherwise="a real robot's recordings are not distributed")
-    episodes = run(tmp_path, "lerobot", source, "--fps", 10, "--size", 16)
+    with pytest.raises(UserError, match=r"camera was slower than its file; .* --stride 2 "):  # it took 15 per second
+        run(tmp_path, "lerobot", source, "--fps", 10)
+    episodes = run(tmp_path, "lerobot", source, "--fps", 10, "--size", 16, "--uneven-steps", "keep")
     assert [len(episode.frames) for episode in episodes] == [93, 74, 93]
     rows = np.stack(pd.read_parquet(source / "data/chunk-000/episode_000028.parquet")["action"])
     np.testing.assert_allclose(episodes[0].actions, rows[2::3][:92], atol=1e-4)

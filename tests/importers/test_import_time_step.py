@@ -54,12 +54,18 @@ def test_a_camera_that_slows_down(tmp_path, slow, flags):
 
 @pytest.mark.parametrize(
     ("camera", "flags", "expected"),
-    [(25, "", {5}), (25, "--fps 10", {5}), (24, "", {4}), (28, "", {12}), (20, "", {2}), (10, "--stride 2", {1})],
+    [(25, "", {5}), (25, "--fps 10", {5}), (24, "", {4}), (28, "", {9, 10}), (20, "", {2}), (10, "--stride 2", {1})],
 )
 def test_a_camera_that_is_slower_than_its_file(tmp_path, camera, flags, expected):
     source = write_videos(tmp_path / "in", numbers=np.arange(90) * camera // 30, rate=30)
     flag = advice("repeat the one before", tmp_path, "videos", source, *flags.split())
     assert steps(run(tmp_path, "videos", source, *flag)) == expected
+
+
+def test_pictures_that_arrive_late_do_not_spoil_the_cameras_own_rate(tmp_path):
+    source = write_videos(tmp_path / "in", numbers=np.repeat(range(48), [2] * 20 + [3, 1] + [2] * 26), rate=30)
+    assert advice("repeat the one before", tmp_path, "videos", source, "--fps", 10) == ("--stride", "2")
+    assert len(run(tmp_path, "videos", source, "--fps", 15)[0].frames) == 48
 
 
 def test_one_slow_camera_among_others(tmp_path):

@@ -122,7 +122,7 @@ def test_borrowed_labels_are_aligned_too_and_refused_from_another_desk(tmp_path,
 @pytest.mark.slow
 def test_a_real_head_camera_is_named_where_a_box_on_the_table_moves_in_the_frame(tmp_path):
     source = first_existing(SHARED / "lerobot/g1-three", otherwise="needs the recordings of a Unitree G1")
-    flags = f"lerobot {source} --name g1 --size 128 --fps 10 --workers 1 --data-dir {tmp_path}"
+    flags = f"lerobot {source} --name g1 --size 128 --fps 15 --workers 1 --data-dir {tmp_path}"
     import_data.main(tyro.cli(import_data.Source, args=flags.split()))
     sways = {}
     for dataset in aligned.align(*splits(tmp_path, "g1")):
