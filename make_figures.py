@@ -1,4 +1,4 @@
-"""Tables and figures from finished runs, as Markdown, CSV, LaTeX and PDF: means over seeds, with 95% intervals.
+"""Tables and figures from finished runs, as Markdown, CSV, LaTeX and PDF: means over seeds, with their spread.
 
     python make_figures.py                                  # reads runs/, writes figures/index.md and what it shows
     python make_figures.py --rows LAPO MaskLAM mine=Ours    # chooses, orders and renames the rows
@@ -49,6 +49,8 @@ class Args:
     """methods whose runs are averaged although their code differs, as after a harmless edit; the caption says so"""
     env: list[str] = field(default_factory=list)
     """the tasks to show; none: all, with UMAP and Eigen-CAM of cheetah-run and push"""
+    spread: tables.Spread = "ci95"
+    """what ± and error bars show: the 95% interval of the mean, or the standard deviation over seeds"""
     record: bool = False
     """add the rows of our main table, which are runs with --laptop"""
     model_figures: bool = True
@@ -66,8 +68,9 @@ class Args:
 class Page:
     """A folder with index.md, whose tables are also there as CSV and LaTeX, and whose figures as PNG and PDF."""
 
-    def __init__(self, folder: Path, caption: str) -> None:
+    def __init__(self, folder: Path, caption: str, spread: tables.Spread) -> None:
         self.folder, self.sections = folder, list[str]()
+        self.spread = spread
         self.about = f" ({caption})" if caption else ""
 
     def write(self, name: str, text: str) -> None:
@@ -76,17 +79,17 @@ class Page:
 
     def caption(self, title: str, values: pd.DataFrame) -> str:
         seeds = tables.statistics(values).seeds
-        spread = f"Mean ± 95% interval over {seeds.max()} seeds" if seeds.max() > 1 else "One seed"
-        spread += "; a value without ± has no interval" if seeds.min() == 1 < seeds.max() else ""
+        spread = f"Mean ± {tables.SPREADS[self.spread]} over {seeds.max()} seeds" if seeds.max() > 1 else "One seed"
+        spread += "; a value without ± has none" if seeds.min() == 1 < seeds.max() else ""
         return f"{title}{self.about}. {spread}."
 
     def table(self, name: str, title: str, values: pd.DataFrame, index: list[str], columns: list[str]) -> None:
         stats = tables.statistics(values).drop(columns="episodes").rename(columns={"label": "method"})
         stats = stats.assign(method=stats.method.map(escaped), task=stats.task.map(escaped))
         self.write(f"{name}.csv", stats.to_csv(index=False))
-        for_paper = tables.pivot(values.assign(episodes=None), index, columns, with_paper=False)
+        for_paper = tables.pivot(values.assign(episodes=None), index, columns, with_paper=False, spread=self.spread)
         self.write(f"{name}.tex", tables.latex(for_paper, self.caption(title, values)))
-        table = tables.markdown(tables.pivot(values, index, columns))
+        table = tables.markdown(tables.pivot(values, index, columns, spread=self.spread))
         files = f"[CSV]({quote(name)}.csv), [LaTeX]({quote(name)}.tex)"
         self.sections.append(f"## {tables.escape_markdown(title)}\n\n{table}\n\n{files}")
 
@@ -95,9 +98,10 @@ class Page:
         self.sections.append(f"![{tables.escape_markdown(name)}]({quote(name)}.png)")
         return self.folder / f"{name}.png"
 
-    def figure(self, name: str, figure: Any) -> None:
+    def figure(self, name: str, figure: Any, caption: str) -> None:
         for path in (self.folder / f"{name}.pdf", self.picture(name)):
             pictures.save(figure, path)
+        self.sections[-1] += f"\n\n{tables.escape_markdown(caption)}"
 
 
 def add_tables(page: Page, runs: pd.DataFrame) -> None:
@@ -112,7 +116,7 @@ def add_tables(page: Page, runs: pd.DataFrame) -> None:
         if absent := [label for label in values.label.unique() if not main.label.eq(label).any()]:
             remark = f"Left out, since they lack a suite's task or these metrics: {'; '.join(absent)}."
             page.sections[-1] += f"\n\n{tables.escape_markdown(remark)}"
-        page.figure("main-table", plots.bars(main, page.caption("Main results", main)))
+        page.figure("main-table", plots.bars(main, page.spread), page.caption("Main results", main))
     suites = {env: suite for suite, envs in SUITES.items() for env in envs}
     suite = values.env.map(
         lambda env: suites.get(env) or next((name for name in SUITES if env.startswith(name)), "other")
@@ -129,7 +133,7 @@ def add_curves(page: Page, name: str, title: str, values: pd.DataFrame, levels: 
             page.table(name, title, values, ["task", "label"], ["x"])
         varied = "training samples" if name == "learning-curves" else name.replace("-", " ")
         levels = tables.values_of(levels, [values.metric.iloc[0]], with_means=True)
-        page.figure(name, plots.lines(values, varied, page.caption(title, values), levels))
+        page.figure(name, plots.lines(values, varied, levels, page.spread), page.caption(title, values))
 
 
 def nmse_curves(points: pd.DataFrame) -> pd.DataFrame:
@@ -186,7 +190,7 @@ def rows_of(lines: list[Line], args: Args) -> tuple[pd.DataFrame, str, list[str]
 
 def write_page(folder: Path, lines: list[Line], args: Args) -> None:
     runs, caption, warnings = rows_of(lines, args)
-    page = Page(folder, caption)
+    page = Page(folder, caption, args.spread)
     with plt.rc_context({"text.parse_math": False, "pdf.fonttype": 42}):  # a $ in a name starts no formula
         add_tables(page, runs if args.rows else runs[~is_swept(runs)])
         add_sweeps(page, runs, with_published=not args.rows)
@@ -195,7 +199,8 @@ def write_page(folder: Path, lines: list[Line], args: Args) -> None:
     title = tables.escape_markdown(f"Runs{page.about}")
     page.write(
         "index.md",
-        "\n\n".join([f"# {title}", tables.LEGEND, *page.sections, *tables.footnotes(runs), *warnings]) + "\n",
+        "\n\n".join([f"# {title}", tables.legend(args.spread), *page.sections, *tables.footnotes(runs), *warnings])
+        + "\n",
     )
     print(re.sub(r"\n\n\[CSV.*", "", next(iter(page.sections), "")), *warnings, sep="\n\n")
     print(f"\nOpen {folder / 'index.md'}. Beside it are main-table.tex, main-table.csv, main-table.pdf and the others.")
@@ -207,7 +212,7 @@ def main(args: Args) -> None:
     if args.compare:
         folders = {folder.resolve(): folder for folder in map(find_run, args.compare)}  # patterns can overlap
         runs, caption, warnings = rows_of([describe(folder) for folder in folders.values()], args)
-        return print(tables.summary(runs, caption), *warnings, sep="\n\n")
+        return print(tables.summary(runs, caption, args.spread), *warnings, sep="\n\n")
     require_extra("figures", "jinja2", *["umap"] * args.model_figures)
     if file := next((path for path in (args.out, *args.out.parents) if path.is_file()), None):
         raise UserError(f"--out {args.out}: {file} is a file, and not a folder")

@@ -77,13 +77,12 @@ def main(args: Args) -> None:
     for title, table in manual_tables().items():
         print(f"{title}\n\n{markdown(table)}\n")
     if args.figures:
-        title = "Means, 95% intervals and the three seeds"
         main_values = tables.values_of(preset_runs(MAIN_TASKS, MAIN_ROWS), ["score", "nmse"])
-        pictures.save(plots.bars(main_values, title), args.figures / "main-table.png")
+        pictures.save(plots.bars(main_values), args.figures / "main-table.png")
         probes = tables.values_of(benchmark_runs(), ["nmse", "counterfactual_k4"])
-        pictures.save(plots.bars(probes, title), args.figures / "benchmark.png")
-        scores, title = label_scores(), "Score against labels; a bar spans the 95% interval over seeds"
-        pictures.save(plots.lines(scores, "labels", title, scores[:0]), args.figures / "label-budget.png")
+        pictures.save(plots.bars(probes), args.figures / "benchmark.png")
+        scores = label_scores()
+        pictures.save(plots.lines(scores, "labels", scores[:0]), args.figures / "label-budget.png")
 
 
 if __name__ == "__main__":

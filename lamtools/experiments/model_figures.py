@@ -65,7 +65,6 @@ def umap_plots(picture: Picture, env: str, runs: pd.DataFrame, data_dir: Path | 
             axis.set(xticks=[], yticks=[])
             axes[0, dimension].set_title(f"action {dimension}", fontsize=9)
     figure.colorbar(dots, ax=axes, shrink=0.5, aspect=40)
-    figure.suptitle(f"UMAP of latent actions, {env}")
     pictures.save(figure, picture(f"umap-{env}"))
 
 

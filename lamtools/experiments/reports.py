@@ -125,4 +125,4 @@ def report(name: str, setup: Setup, preset: str, runs_dir: Path, envs: Sequence[
         parts = [tables.summary(with_pose(with_titles(runs)), caption)]
     if record and setup.backgrounds == "davis":
         parts.append("Our record has a reduced DAVIS. For equal data, run its rows too.")
-    return "\n\n".join([*parts, *differences_from_record(lines, record), tables.LEGEND])
+    return "\n\n".join([*parts, *differences_from_record(lines, record), tables.legend()])

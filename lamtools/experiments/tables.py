@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 import pandas as pd
@@ -35,7 +35,9 @@ METRICS = {  # the title and the decimals
 }
 HEADLINE = ["nmse", "nmse_paper_episodes", "counterfactual_k4", "action_nmse"]
 HEADLINE += ["score", "return", "success_rate", "open_loop"]
-LEGEND = """Each cell is a mean over seeds, with ± for its 95% interval and the paper's value in parentheses. NMSE is
+Spread = Literal["ci95", "std"]  # the column of `statistics` that ± shows
+SPREADS = {"ci95": "95% interval", "std": "standard deviation"}
+LEGEND = """Each cell is a mean over seeds, with ± for its {} and the paper's value in parentheses. NMSE is
 the error of a linear probe from z to the action (0 is perfect, 1 is chance). The score is the return relative to the
 paper's expert, or on Meta-World the success rate. docs/metrics.md explains the others."""
 LATEX_ESCAPES = {
@@ -49,6 +51,10 @@ LATEX_ESCAPES = {
     "|": r"\textbar{}",
     "±": r"$\pm$",
 }
+
+
+def legend(spread: Spread = "ci95") -> str:
+    return LEGEND.format(SPREADS[spread])
 
 
 def suite_means(values: pd.DataFrame) -> pd.DataFrame:
@@ -116,17 +122,19 @@ def margin(seeds: pd.Series) -> float:
 
 
 def statistics(values: pd.DataFrame) -> pd.DataFrame:
-    """The mean over seeds of each row, task and metric, with its interval and the paper's value."""
+    """The mean over seeds of each row, task and metric, with its spreads and the paper's value."""
     groups = values.groupby([name for name in ("label", "task", "metric", "x") if name in values], observed=True)
     columns = {"mean": ("value", "mean"), "ci95": ("value", margin), "seeds": ("value", "size")}
+    columns["std"] = ("value", "std")
     return groups.agg(**columns, paper=("paper", "first"), episodes=("episodes", "first")).reset_index()
 
 
-def cell(stats: Any, usual_seeds: int, intervals: Sequence[str], with_paper: bool) -> str:
+def cell(stats: Any, usual_seeds: int, intervals: Sequence[str], with_paper: bool, spread: Spread) -> str:
     digits = METRICS[stats.metric][1]
     text = f"{stats.mean:.{digits}f}"
     if stats.metric in intervals and stats.seeds > 1:
-        text += f" ± {stats.ci95:.{digits}f}" + (f" over {stats.seeds} seeds" if stats.seeds != usual_seeds else "")
+        text += f" ± {getattr(stats, spread):.{digits}f}"
+        text += f" over {stats.seeds} seeds" if stats.seeds != usual_seeds else ""
     elif stats.metric in intervals and isinstance(stats.episodes, list):
         text += f" ({stats.episodes[0]:.{digits}f} to {stats.episodes[1]:.{digits}f} over episodes)"
     return text + (f" ({stats.paper:.{digits}f})" if with_paper and pd.notna(stats.paper) else "")
@@ -138,10 +146,11 @@ def pivot(
     columns: Sequence[str],
     intervals: Sequence[str] = tuple(METRICS),
     with_paper: bool = True,
+    spread: Spread = "ci95",
 ) -> pd.DataFrame:
     """A table of text whose axes are some of label, task, metric and x. `intervals` are the metrics with a ±."""
     stats = statistics(values)
-    stats["cell"] = [cell(each, stats.seeds.max(), intervals, with_paper) for each in stats.itertuples()]
+    stats["cell"] = [cell(each, stats.seeds.max(), intervals, with_paper, spread) for each in stats.itertuples()]
     titles = stats.assign(metric=[METRICS[metric][0] for metric in stats.metric])
     if "x" in stats:
         titles["x"] = stats.x.map("{:,g}".format)
@@ -202,7 +211,7 @@ def footnotes(runs: pd.DataFrame) -> list[str]:
     return ["\n".join(f"- {escape_markdown(line)}" for line in dict.fromkeys(lines))] if lines else []
 
 
-def summary(runs: pd.DataFrame, caption: str) -> str:
+def summary(runs: pd.DataFrame, caption: str, spread: Spread = "ci95") -> str:
     """A table in Markdown for each task, with each row's metrics, controls and cost."""
     parts = []
     values = values_of(runs, [metric for metric in METRICS if metric != "normalised_data"])
@@ -210,7 +219,7 @@ def summary(runs: pd.DataFrame, caption: str) -> str:
         if part.metric.eq("success_rate").any():  # episodes end on success, so a better policy can have a lower return
             is_the_score = part.metric.eq("score")
             part = part[~part.metric.isin(["return", "success_rate"] if is_the_score.any() else ["return"])]
-        table = pivot(part, ["label"], ["metric"], HEADLINE)
+        table = pivot(part, ["label"], ["metric"], HEADLINE, spread=spread)
         table.insert(1, "seeds", [str(part.seed[part.label == label].nunique()) for label in table.method])
         parts += [escape_markdown(f"{task} ({caption}):" if caption else f"{task}:"), markdown(table)]
     return "\n\n".join([*parts, *footnotes(runs)])

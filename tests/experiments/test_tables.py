@@ -56,6 +56,30 @@ def test_rows_are_chosen_renamed_and_averaged_with_their_intervals(real_figures)
         figures(rows=["LAOF"])
 
 
+def test_standard_deviations_replace_the_intervals(capsys):
+    for seed, nmse in enumerate((0.1, 0.2, 0.3), start=1):
+        write_run(RUNS, "mine", "push", "default", seed, nmse)
+    assert figures(spread="std").loc["mine", "push", "nmse"]["std"] == pytest.approx(0.1)
+    latex, index = (Path("figures", name).read_text() for name in ("main-table.tex", "index.md"))
+    assert r"0.200 $\pm$ 0.100" in latex and "standard deviation over 3 seeds" in latex
+    assert re.search(r"main-table\.png\)\n\nMain results.* standard deviation over 3", index) and "95%" not in index
+    capsys.readouterr()
+    make_figures.main(make_figures.Args(compare=[*RUNS.glob("mine/*/*/seed?")], spread="std"))
+    assert "0.200 ± 0.100" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("spread", "margin"), [("ci95", 2.5412), ("std", 0.2828)])
+def test_figures_hold_their_error_bars_and_no_caption(spread, margin):
+    runs = pd.DataFrame({"label": "mine", "env": "push", "render": "video", "seed": [1, 2], "x": 1, "nmse": [0.1, 0.5]})
+    values = tables.values_of(runs, ["nmse"])
+    for figure, along in ((plots.bars(values, spread), 0), (plots.lines(values, "labels", values[:0], spread), 1)):
+        (axis,) = figure.axes
+        low, high = axis.collections[0].get_segments()[0][:, along]
+        assert (low, high) == pytest.approx((0.3 - margin, 0.3 + margin), abs=1e-3)
+        least, most = (axis.get_xlim(), axis.get_ylim())[along]
+        assert least < low and high < most and not figure.texts
+
+
 def test_meta_worlds_score_is_the_success_rate_also_in_stored_runs():
     write_run(RUNS, "masklam", "door-open", "default", 1, 0.1, {2000: 1.0})
     write_run(RUNS, "masklam", "cheetah-run", "default", 1, 0.1, {2000: 0.41884})
@@ -310,6 +334,6 @@ def test_a_row_that_is_a_line_on_any_task_is_a_line_in_the_legend():
     points = [("walker-run", 4000), ("walker-run", 32000), ("hopper-hop", 4000)]
     shared = {"label": "IDM", "render": "distractor", "seed": 1, "score": 0.1}
     values = tables.values_of(pd.DataFrame([shared | {"env": env, "x": x} for env, x in points]), ["score"])
-    legend = plots.lines(values, "labels", "", values[:0]).legends[0]
+    legend = plots.lines(values, "labels", values[:0]).legends[0]
     markers = {line.get_marker() for line in legend.findobj(Line2D)}
     assert "o" in markers and "*" not in markers
