@@ -59,10 +59,12 @@ def check_slow_camera(samples: Samples, args: Settings) -> None:
         return
     spacing = np.array([interval for _, pictures in samples for interval in intervals(pictures)])
     is_regular = len(spacing) >= 5 and np.mean(abs(spacing - np.median(spacing)) <= 1) >= 0.8
-    limit = MAX_IRREGULAR
     if is_regular:
         samples = [(one, pictures) for one, pictures in samples if intervals(pictures)]
         limit = max(MAX_REGULAR, JITTER * usual_unevenness(samples, itertools.repeat(1)))
+    else:  # a few small steps between large ones must not speak for a whole recording
+        samples = [(one, np.nan_to_num(pictures, nan=1)) for one, pictures in samples]
+        limit = MAX_IRREGULAR
     if not usual_unevenness(samples, (stride_of(one, args) for one, _ in samples)) > limit:
         return
     recording, pictures = max(samples, key=lambda sample: unevenness(sample[1], 1))
