@@ -124,14 +124,12 @@ def test_only_the_same_expert_resumes_and_only_if_the_command_names_it():
     shard = Path("data/cartpole-swingup/train/00001.h5")
     before = shard.read_bytes()
     shard.unlink()
+    with pytest.raises(UserError, match=r"Resume it with .*--expert my_policy\.py"):
+        make("--env cartpole-swingup")
     Path("elsewhere").mkdir()
     Path("my_policy.py").rename("elsewhere/my_policy.py")
     Path("my_policy.py").write_text("raise AssertionError")
-    for flags, cause in {
-        "--expert my_policy.py": "expert_sha256 was",
-        "": "--expert my_policy.py",
-        "--expert random": "expert was",
-    }.items():
+    for flags, cause in {"--expert my_policy.py": "expert_sha256 was", "--expert random": "expert was"}.items():
         with pytest.raises(UserError, match=cause):
             make(f"--env cartpole-swingup {flags}")
     with pytest.raises(UserError, match="files are missing"):

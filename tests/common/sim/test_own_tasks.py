@@ -90,7 +90,7 @@ def test_a_fixed_camera_stays_fixed_while_it_walks():
             np.testing.assert_array_equal(*(each["distractor/observation"][:20] for each in (left, right)))
 
 
-@pytest.mark.parametrize("name", ["reacher-easy", "swimmer-swimmer6"])
+@pytest.mark.parametrize("name", ["reacher-easy", "fish-upright"])
 def test_a_camera_that_looks_down_walks_around_its_own_pose(name):
     with small_env(name, camera_scale=0.001) as env:
         for seed in range(3):
