@@ -39,7 +39,8 @@ Spread = Literal["ci95", "std"]  # the column of `statistics` that ± shows
 SPREADS = {"ci95": "95% interval", "std": "standard deviation"}
 LEGEND = """Each cell is a mean over seeds, with ± for its {} and the paper's value in parentheses. NMSE is
 the error of a linear probe from z to the action (0 is perfect, 1 is chance). The score is the return relative to the
-paper's expert, or on Meta-World the success rate. docs/metrics.md explains the others."""
+paper's expert, or on Meta-World the success rate; on your own task it is relative to the dataset's expert.
+docs/metrics.md explains the others."""
 LATEX_ESCAPES = {
     **{character: "\\" + character for character in "&%$#_{}"},
     **{character: "{" + character + "}" for character in "[]*"},  # the \\ of the previous row would consume them
