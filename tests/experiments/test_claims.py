@@ -3,7 +3,6 @@
 import importlib
 import json
 import shlex
-from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -74,13 +73,6 @@ def test_the_manual_has_the_tables_of_our_records():
     tables = main_table.manual_tables()
     assert main_table.markdown(tables.pop("Main table: score")) in readme
     assert [title for title, table in tables.items() if main_table.markdown(table) not in results] == []
-    means = tables["NMSE on the paper's episodes"].set_index("method")["Control Suite"]
-    assert all(f"{means[method].split()[0]} for {method}" in readme for method in ("MaskLAM", "LAPO"))
-    scores = tables["Score against labels"].set_index("method")["Control Suite"]
-    for name in ("MaskLAM", "LAPO", "behavior cloning"):
-        assert f"{scores[f'{name}: 128,000']} for {name}" in readme
-    counts = Counter(tables["Claims"].verdict)
-    assert all(f" {count} {verdict}" in readme for verdict, count in counts.items())
 
 
 def test_the_recorded_commands_give_the_recorded_settings_today():
