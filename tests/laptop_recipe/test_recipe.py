@@ -86,7 +86,8 @@ def test_the_papers_networks_load_no_segmentation():
 
 @pytest.mark.parametrize("preset", ["--laptop", "--quick"])
 def test_without_actions_a_run_says_why_it_ends(preset, capsys):
-    np.savez("clips.npz", frames=np.ones((40, 16, 16, 3), np.uint8).cumsum(0, np.uint8), episode=np.arange(40) // 10)
+    frames = np.random.default_rng(0).integers(256, size=(40, 16, 16, 3), dtype=np.uint8)
+    np.savez("clips.npz", frames=frames, episode=np.arange(40) // 10)
     python("import_data.py arrays clips.npz --action none --name d --size 16 --data-dir own --workers 1")
     command = f"lapo.py --env d --data-dir own {preset} --lam-updates 1 --policy-updates 1 --batch-size 4"
     python(f"{command} --stages lam")

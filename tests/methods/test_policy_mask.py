@@ -10,6 +10,7 @@ import planted
 import pytest
 import tiny_runs
 import torch
+from checkout import ROOT
 from tiny_runs import CLIPS, MASKED
 
 import masklam
@@ -156,7 +157,8 @@ def test_training_prepares_each_frame_once_and_sees_what_a_rollout_sees(scenes, 
     dataset = Dataset(scenes, "planted", "train")
     assert sum(seen) == dataset.shard_start[-1] + 1  # the first frame also tells the shape
 
-    policy, index = Controller(run_dir, "cpu")._act.network, np.array([[0, 700, 27]])
+    policy = Controller(run_dir, "cpu", script=ROOT / "baselines/bc.py")._act.network  # the run has stored no outputs
+    index = np.array([[0, 700, 27]])
     stored = cloning.prepared(policy.prepare, dataset, tmp_path, CPU).read("frames", index)
     torch.testing.assert_close(cloning.from_bytes(stored), policy.prepare(cloning.with_masks(dataset, index)))
     with pytest.raises(UserError, match="values from 0 to 1"):
