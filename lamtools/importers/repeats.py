@@ -105,7 +105,8 @@ def check_repeats(recordings: list[Recording], args: Settings) -> None:
         first = max(0, (len(recording.frames) - WINDOW) // 2)
         frames = recording.read_frames(np.arange(first, min(first + WINDOW, len(recording.frames))))
         try:
-            peaks = abs(np.diff([*map(thumbnail, frames)], axis=0)).max((1, 2, 3))
+            pairs = itertools.pairwise(map(thumbnail, frames))
+            peaks = np.array([abs(after - before).max() for before, after in pairs])
         except UserError:  # reported when the recording is written
             continue
         check_stall(recording, first, peaks)
