@@ -307,7 +307,7 @@ def track(args: Args, datasets: dict[str, Dataset], renders: list[str]) -> None:
         keep_added_boxes(args.folder / f"{args.name}.added.json", strategy, files)
     if frames := missing_frames(files):  # else the weights are not needed
         predictor = get_teacher(args).predictor
-        if should_compile(args, frames * len(renders), predictor.device.type):
+        if should_compile(args, frames * len(renders), get_device(args.device).type):
             sam.compile_predictor(predictor)
         carriers = get_carriers(args, strategy, renders)
         progress = TrackingProgress(frames * len(renders))
