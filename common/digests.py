@@ -10,7 +10,7 @@ import numpy as np
 
 ATTRIBUTE = "sha256"
 LARGE = 2**20  # bytes; a smaller array is hashed whenever its digest is needed
-BLOCK = 2**24  # bytes that are read at once
+BLOCK = 2**20  # bytes that are read at once
 
 
 def array_digest(array: np.ndarray | h5py.Dataset) -> str:
