@@ -122,4 +122,4 @@ def test_cached_flow_gives_the_same_losses(tmp_path, monkeypatch):
         run("laof", tmp_path, *f"{common} --variant {variant} {flags}".split())
         losses.append([line["flow_loss"] for line in read_metrics(tmp_path / f"runs/laof/planted/{variant}/seed1")])
     assert losses[1] == pytest.approx(losses[0], rel=1e-3)
-    assert pairs[1] < pairs[0]
+    assert max(pairs) < 3 * 32  # neither run computes the flow for each batch

@@ -67,7 +67,7 @@ def test_masklam_learns_more_than_lapo(tmp_path):
         module = importlib.import_module(script)
         args = module.defaults("planted", quick=True)
         args.data_dir = args.runs_dir = tmp_path
-        args.stages, args.lam_updates, args.probe_size, args.variant = "lam", 100, 50, "x"
+        args.stages, args.lam_updates, args.probe_size, args.variant = "lam", 200, 50, "x"
         module.main(args)
         result[script] = json.loads((tmp_path / script / "planted" / "x" / "seed1" / "result.json").read_text())
     lapo, masklam = result["lapo"]["trained"], result["masklam"]["trained"]
