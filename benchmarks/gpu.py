@@ -100,7 +100,6 @@ def rendering(args: Args, folder: Path) -> Record:
     """Frames with distractors and masks in one process, at the paper's quality."""
     from common.sim.distractors import DistractorConfig  # only here: the other rows need no simulator
     from common.sim.envs import make_env
-    from common.sim.rendering import describe_renderer
 
     get_device(args.device)
     env = make_env(args.env, renders=("distractor",), distractors=DistractorConfig("synthetic"))
@@ -108,7 +107,7 @@ def rendering(args: Args, folder: Path) -> Record:
         env.reset(seed=0)
         steps = 2 if args.tiny else 200
         seconds = seconds_per_call(lambda: env.step(env.action_space.sample()), torch.device("cpu"), 2, steps)
-        return {"frames_per_s": 1 / seconds, "renderer": describe_renderer()}
+        return {"frames_per_s": 1 / seconds, "renderer": env.renderer}
 
 
 def loader(args: Args, folder: Path) -> Record:
