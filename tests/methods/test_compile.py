@@ -4,6 +4,7 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import lowering
 import planted
@@ -19,7 +20,7 @@ from torch._dynamo.backends.common import aot_autograd
 import lapo
 from common import evaluation, pictures
 from common.cli import read_json
-from common.run import read_metrics
+from common.run import Run, read_metrics
 from common.tasks import TASKS
 
 pytestmark = pytest.mark.slow
@@ -118,3 +119,19 @@ def test_the_readmes_command_with_the_real_compiler():
     subprocess.run([sys.executable, ROOT / "masklam.py", *flags.split(), "--compile"], check=True)
     python(f"masklam.py {flags} --no-compile --runs-dir eager")
     assert len(losses()) == 5 and losses() == pytest.approx(losses("eager"), rel=0.01)
+
+
+def test_bfloat16_on_a_cpu_gives_the_eager_gradients():
+    torch.manual_seed(0)
+    blocks = [lapo.ResidualBlock(128), lapo.ResidualBlock(128)]
+    network = torch.nn.Sequential(*blocks, torch.nn.Flatten(), torch.nn.ReLU(), torch.nn.Linear(128 * 8 * 8, 128))
+    network.to(memory_format=torch.channels_last)
+    features = torch.randn(2, 128, 8, 8).contiguous(memory_format=torch.channels_last).bfloat16()
+
+    def gradient(function):
+        with torch.autocast("cpu", torch.bfloat16):
+            loss = function(features).float().square().mean()
+        return torch.cat([each.flatten() for each in torch.autograd.grad(loss, list(network.parameters()))])
+
+    eager, compiled = gradient(network), gradient(Run.compile(SimpleNamespace(can_compile=True), network))
+    assert (compiled - eager).norm() < 0.1 * eager.norm()
