@@ -118,6 +118,12 @@ def listed_clips(folder: Path, names: tuple[str, ...]) -> list[Path]:
     return paths
 
 
+def holds_masks(clip: Path) -> bool:
+    """Whether a clip is a folder whose first image that shows anything has only black and one gray level."""
+    frame = next(filter(np.any, media.frames(clip)), None) if clip.is_dir() else None
+    return frame is not None and not frame.all() and bool(((frame == 0).all(2) | (frame == frame.max()).all(2)).all())
+
+
 def own_clips(folder: Path, split: str) -> list[Path]:
     """A user's clips of a split: the first 80% are for training, the others for testing."""
     clips = media.clips(folder) if folder.is_dir() else []
@@ -126,6 +132,8 @@ def own_clips(folder: Path, split: str) -> list[Path]:
             f"--backgrounds {folder} is neither davis nor synthetic nor a folder with at least two clips (videos, or "
             "folders of images), one for training and one for testing"
         )
+    if masks := next(filter(holds_masks, clips), None):
+        raise UserError(f"{masks} holds black-and-white masks, and no background; move it out of --backgrounds")
     num_train = int(0.8 * len(clips))
     return clips[:num_train] if split == "train" else clips[num_train:]
 

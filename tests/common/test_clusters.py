@@ -85,6 +85,19 @@ def test_a_file_system_without_locks(tmp_path):
     assert "continuing without a lock" in output
 
 
+def test_a_file_beyond_the_address_space_names_the_limit(tmp_path):
+    path = tmp_path / "a.h5"
+    write_arrays(path, {"a": np.arange(1000)})
+    os.truncate(path, 2**40)  # a hole, which takes no room
+    before = resource.getrlimit(resource.RLIMIT_AS)
+    resource.setrlimit(resource.RLIMIT_AS, (2**40, before[1]))
+    try:
+        with pytest.raises(UserError, match="raise `ulimit -v`"):
+            open_arrays(path)
+    finally:
+        resource.setrlimit(resource.RLIMIT_AS, before)
+
+
 def test_only_a_damaged_file_is_to_be_deleted(tmp_path):
     path = tmp_path / "a.h5"
     write_arrays(path, {"a": np.arange(1000)})

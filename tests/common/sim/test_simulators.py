@@ -332,6 +332,16 @@ def test_own_clips_are_split_cropped_and_mirrored_for_the_skybox(tmp_path):
         names(DistractorConfig(str(tmp_path / "own"), num_videos=2), split="test")
 
 
+@pytest.mark.parametrize("level", [1, 255])
+def test_a_folder_of_masks_is_no_background(tmp_path, level):
+    write_clip(tmp_path / "bike", np.full((8, 8, 3), 255, np.uint8))
+    (tmp_path / "bike_mask").mkdir()
+    for number in range(2):  # the first mask is empty
+        Image.fromarray(np.eye(8, dtype=np.uint8) * level * number).save(tmp_path / "bike_mask" / f"{number}.png")
+    with pytest.raises(UserError, match="bike_mask holds black-and-white masks"):
+        names(DistractorConfig(backgrounds=str(tmp_path)))
+
+
 def test_synthetic_clips_move_and_differ():
     clips = [distractors.synthetic_clip(split, index, 48, 12) for split in ("train", "test") for index in range(2)]
     for i, one in enumerate(clips):
