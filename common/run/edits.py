@@ -119,6 +119,13 @@ def facts_of(args: Any) -> dict[str, Any]:
     return flags | {"quick": args.quick, "dmw": is_meta_world(args.env)}
 
 
+def named_by_methods(part: Part, facts: Mapping[str, Any]) -> set[str]:
+    """What a class mentions outside its constructor. A network that is made there, as in `Squash()(z)`, is no layer."""
+    body = part.node.body if isinstance(part.node, ast.ClassDef) else []
+    methods = [node for node in body if isinstance(node, ast.FunctionDef) and node.name != "__init__"]
+    return {name for method in methods for name in mentions(method, facts)}
+
+
 def unused_code(parts: list[Part], facts: Mapping[str, Any], built: Collection[str]) -> list[Part]:
     """The functions, classes and constants that a run does not reach. built: the classes of its networks."""
     networks, code = network_names(parts), [part for part in parts if not part.is_flag]
@@ -133,7 +140,7 @@ def unused_code(parts: list[Part], facts: Mapping[str, Any], built: Collection[s
         # These parts only offer networks, and `built` says which were taken. The recipe's policy is built later.
         offers_networks = part.name in {"", "networks", *built}
         if offers_networks and not (decodes_first and ".HistoryPolicy" in names):
-            names -= networks
+            names -= networks - named_by_methods(part, facts)
         waiting += [each for each in code if each.name in names and each not in reached]
     return [part for part in code if part not in reached]
 

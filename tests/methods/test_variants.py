@@ -275,6 +275,12 @@ def test_an_unused_edit_beside_a_used_one_is_named_at_the_end_and_in_the_row(tra
     assert "does not use the edit of ResidualBlock" in capsys.readouterr().out
 
 
+def test_a_module_that_a_method_makes_and_calls_is_a_used_edit(train):
+    edit("mine.py", NETWORKS, f"class Squash(nn.Tanh):\n    pass\n\n\n{NETWORKS}")
+    edit("mine.py", "return self.idm(window)", "return Squash()(self.idm(window))")
+    assert train("--laptop")[1] == []
+
+
 def test_comments_and_a_switch_of_ones_own_are_no_unused_edits(train):
     edit("mine.py", "The FDM maps", "My notes")
     edit("mine.py", "    idm_scale: int", "    doubled: bool = False  # mine\n    idm_scale: int")
