@@ -39,7 +39,6 @@ def finished(tmp_path, monkeypatch) -> Iterator[list[dict]]:
 
     monkeypatch.setattr(wandb.sdk.wandb_run.Run, "finish", note_and_finish)
     yield runs
-    wandb.finish()  # an open run would go on capturing the output of later tests
     wandb.teardown()
 
 
