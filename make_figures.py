@@ -93,15 +93,16 @@ class Page:
         files = f"[CSV]({quote(name)}.csv), [LaTeX]({quote(name)}.tex)"
         self.sections.append(f"## {tables.escape_markdown(title)}\n\n{table}\n\n{files}")
 
-    def picture(self, name: str) -> Path:
+    def picture(self, name: str, caption: str) -> Path:
         """Adds a figure, which the caller saves at the path that it gets."""
-        self.sections.append(f"![{tables.escape_markdown(name)}]({quote(name)}.png)")
+        self.sections.append(
+            f"![{tables.escape_markdown(name)}]({quote(name)}.png)\n\n{tables.escape_markdown(caption)}"
+        )
         return self.folder / f"{name}.png"
 
     def figure(self, name: str, figure: Any, caption: str) -> None:
-        for path in (self.folder / f"{name}.pdf", self.picture(name)):
+        for path in (self.folder / f"{name}.pdf", self.picture(name, caption)):
             pictures.save(figure, path)
-        self.sections[-1] += f"\n\n{tables.escape_markdown(caption)}"
 
 
 def add_tables(page: Page, runs: pd.DataFrame) -> None:

@@ -22,7 +22,7 @@ from common.run import get_device
 from trained.loading import load_run
 from trained.own_data import require_own_data
 
-Picture = Callable[[str], Path]  # adds a figure of this name to a page, and returns its path
+Picture = Callable[[str, str], Path]  # adds a figure with this name and caption to a page, and returns its path
 
 
 def models(runs: pd.DataFrame, data_dir: Path | None) -> Iterator[tuple[str, Any, Any, nn.Module, Dataset]]:
@@ -65,7 +65,7 @@ def umap_plots(picture: Picture, env: str, runs: pd.DataFrame, data_dir: Path | 
             axis.set(xticks=[], yticks=[])
             axes[0, dimension].set_title(f"action {dimension}", fontsize=9)
     figure.colorbar(dots, ax=axes, shrink=0.5, aspect=40)
-    pictures.save(figure, picture(f"umap-{env}"))
+    pictures.save(figure, picture(f"umap-{env}", f"UMAP of held-out latent actions on {env}, colored by action."))
 
 
 def eigen_cam(model: Any, window: Tensor) -> Tensor:
@@ -100,5 +100,5 @@ def strips(picture: Picture, name: str, runs: pd.DataFrame, data_dir: Path | Non
             colours = plt.get_cmap("jet")(saliency.numpy())[..., :3]
             looks |= {"o(t)": now, method: (now + torch.from_numpy(colours).movedim(-1, 1) - 0.5) / 2}
     if predicted:
-        pictures.frame_rows(picture(f"world-models-{name}"), predicted, title=f"World models, {name}")
-        pictures.frame_rows(picture(f"eigen-cam-{name}"), looks, title=f"Eigen-CAM, {name}")
+        pictures.frame_rows(picture(f"world-models-{name}", f"Predicted frames, {name}."), predicted)
+        pictures.frame_rows(picture(f"eigen-cam-{name}", f"Eigen-CAM of each IDM, {name}."), looks)

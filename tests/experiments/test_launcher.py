@@ -242,6 +242,7 @@ def test_a_copy_goes_to_a_table_and_its_edit_never_gets_the_old_numbers(folder, 
 
     make_figures.main(make_figures.Args(env=["planted"]))
     assert all(Path(f"figures/quick/{name}-planted.png").exists() for name in ("umap", "world-models", "eigen-cam"))
+    assert "(eigen-cam-planted.png)\n\nEigen-CAM of each IDM, planted." in Path("figures/quick/index.md").read_text()
 
     Path("mine.py").write_text(Path("mine.py").read_text().replace("\nFIELDS =", "\nEDITED = True\nFIELDS ="))
     with pytest.raises(UserError, match="1 commands failed"):
