@@ -10,11 +10,14 @@ from unittest import mock
 import real_gpu  # isort: skip (it hides the GPU, before an import can start CUDA)
 
 import planted
+import psutil
 import pytest
 import research
 import shortcuts
 import torch
 from torchvision.models.optical_flow import raft_small
+
+from common.system import cpu_count, memory_limit
 
 # Sums are rounded alike whatever the number of cores, and processes do not wait for each other.
 os.environ |= {"OMP_NUM_THREADS": "1", "OMP_WAIT_POLICY": "passive"}
@@ -26,6 +29,13 @@ os.environ["NUMBA_DISABLE_JIT"] = "1"
 
 LONGEST = ("test_methods.py", "test_losses.py", "test_simulators.py", "test_keypoint_policy.py", "test_make_dataset.py")
 LONGEST = ("test_compile.py", "test_whole_plan.py", *LONGEST)
+WORKER_BYTES = 3e9
+
+
+def pytest_xdist_auto_num_workers() -> int:
+    """A worker for each core that has memory for one. xdist itself ignores the limits of a container or a Slurm job."""
+    memory = min(psutil.virtual_memory().total, memory_limit())
+    return max(1, min(cpu_count(), int(memory / WORKER_BYTES)))
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
