@@ -199,9 +199,11 @@ def test_add_knows_episodes_that_were_imported_without_their_final_frame(tmp_pat
         write(tmp_path / f"earlier/{number}.npz", GYMNASIUM | {"rgb": frames[:-1]})
         write(tmp_path / f"in/{number}.npz", GYMNASIUM | {"rgb": frames})
     run(tmp_path, "arrays", tmp_path / "earlier")
+    shards = {path: path.read_bytes() for path in tmp_path.glob("own/*/*.h5")}
     with contextlib.suppress(UserError):
         run(tmp_path, "arrays", tmp_path / "in", "--add")
     assert "left out: 3 recordings" in capsys.readouterr().out
+    assert shards and {path: path.read_bytes() for path in tmp_path.glob("own/*/*.h5")} == shards
 
 
 def test_zarr_as_a_zip_with_missing_chunks_and_without_the_extra(tmp_path, monkeypatch, capsys):

@@ -127,9 +127,10 @@ def test_gray_images_that_use_their_16_bits_keep_the_upper_8(tmp_path):
 
 @pytest.mark.parametrize(("transfer", "name"), [(18, "HLG"), (16, "PQ"), (1, None)])
 def test_hdr_is_named(tmp_path, capsys, transfer, name):
-    run(tmp_path, "videos", write_deep_videos(tmp_path / "in", FRAMES[:3], "yuv420p10le", "rgb24", transfer))
+    episodes = run(tmp_path, "videos", write_deep_videos(tmp_path / "in", FRAMES[:3], "yuv420p10le", "rgb24", transfer))
     printed = capsys.readouterr().out
     assert f"take0.mkv and 1 more: HDR ({name}) is not tone-mapped" in printed if name else "HDR" not in printed
+    assert abs(episodes[0].frames.astype(int) - FRAMES[:3]).mean() < 3
 
 
 def test_blank_recordings_are_refused_but_not_a_fade_in(tmp_path, capsys):

@@ -94,6 +94,7 @@ def test_part_motion_names_the_offsets_that_it_measures(load, capsys, script, of
     load("videos takes --masks takes-masks --size 32")
     python(f"{script}.py {TRAIN} --batch-size 4 --part-motion --max-offset {offset}")
     assert capsys.readouterr().out.count("single steps only up to --max-offset 4") == (offset > 4)
+    assert result("v", script)["args"]["max_offset"] == offset and "trained" in result("v", script)
 
 
 def test_git_lfs_pointers_get_one_line_in_every_reader(load, capsys):

@@ -77,6 +77,8 @@ def test_second_camera_stalls(case, cameras, capsys):
         "take1/side.mp4",
         "take2/side.mp4",
     ]
+    episodes = sum(len(Dataset("data", "d", split).episode_start) - 1 for split in ("train", "test"))
+    assert episodes == len(list(Path("takes").iterdir()))
 
 
 def test_agent_enters_late(case, capsys):

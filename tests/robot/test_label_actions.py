@@ -166,10 +166,10 @@ def test_older_actions_are_refused_once_their_named_masks_have_other_settings(ar
 def test_older_actions_warn_of_a_newer_shard(args, capsys):
     label_actions.main(args)
     without_checksums(args)
-    dataset = stored(args)[0]
+    dataset, actions, _ = stored(args)
     assert "is newer" not in capsys.readouterr().out
     os.utime(action_files.files(dataset, args.name)[1], (0, 0))
-    stored(args)
+    np.testing.assert_array_equal(stored(args)[1], actions)
     assert "00001.h5 is newer than 00001.actions-four.h5" in capsys.readouterr().out
 
 

@@ -66,7 +66,7 @@ def test_the_second_day_gets_the_actions_that_it_would_have_without_the_change(c
 @pytest.mark.usefixtures("small_search")
 def test_another_aspect_ratio_is_named(cases, capsys):
     cases.other_aspect_ratio(Path())
-    second_day_errors()
+    assert np.isfinite(second_day_errors()).all()  # their actions are still exported
     (warning,) = (line for line in capsys.readouterr().out.splitlines() if "the scene differs" in line)
     assert all(f"later{number}" in warning for number in range(4)) and "take" not in warning
     assert "96 by 72, 96 by 54" in warning
@@ -81,6 +81,7 @@ def test_a_log_of_joint_states_is_said_to_hold_no_motion(cases, capsys):
     lines = capsys.readouterr().out.splitlines()
     assert sum("hold no motion" in line and "--action-shift that is larger by 1" in line for line in lines) == 3
     assert "hold no motion" in lines[-1]
+    assert list(Path("runs").glob("keypoint_policy/d/*/seed1/policy*.pt"))  # the warning stops nothing
 
 
 def test_a_policy_starts_although_the_demonstrations_wait_and_holds_still_at_the_goal(cases, capsys):

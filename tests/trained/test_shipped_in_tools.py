@@ -39,7 +39,9 @@ def test_evaluation_needs_no_dataset_and_ignores_another():
 def test_the_comparison_has_the_methods_names(capsys):
     make_figures.main(make_figures.Args(compare=[Path("masklam-cheetah"), Path("lapo-cheetah")]))
     table = capsys.readouterr().out
-    assert "| MaskLAM" in table and "| LAPO" in table
+    for method in ("MaskLAM", "LAPO"):
+        nmse = read_json(SHIPPED / f"{method.lower()}-cheetah/result.json")["trained"]["nmse"]
+        assert any(row.startswith(f"| {method}") and f"{nmse:.3f}" in row for row in table.splitlines())
 
 
 @pytest.mark.slow

@@ -64,6 +64,7 @@ def test_a_file_system_without_locks_still_trains(begin, monkeypatch, capsys):
     monkeypatch.setattr(fcntl, "flock", unsupported)
     begin().save("lam", STATE)
     assert "continuing without a lock" in capsys.readouterr().out
+    assert begin().load("lam")["step"] == 1
 
 
 def test_only_a_runs_own_files_are_deleted(begin, tmp_path):
