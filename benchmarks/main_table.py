@@ -57,7 +57,7 @@ def manual_tables() -> dict[str, pd.DataFrame]:
     values = tables.values_of(name_rows([], recorded(PROBED, DCS))[0], ["nmse_paper_episodes"], with_means=True)
     all_tables["NMSE on the paper's episodes"] = tables.pivot(values, ["label"], ["task"])
     all_tables["Score against labels"] = tables.pivot(label_scores(), ["label", "x"], ["task"])
-    all_tables["Claims"] = claims.verdicts(name_rows([], read_record(RESULTS / "defaults.jsonl"))[0], claims.TASKS)
+    all_tables["Claims"] = claims.verdicts(name_rows([], read_record(RESULTS / "claims.jsonl"))[0], claims.TASKS)
     for metric in ("nmse", "counterfactual_k4"):
         values = tables.values_of(probed, [metric])
         all_tables[f"Benchmark: {tables.METRICS[metric][0]}"] = tables.pivot(

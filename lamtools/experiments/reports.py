@@ -26,8 +26,15 @@ def recorded(setup: Setup, envs: Sequence[str]) -> list[Line]:
     """Our runs of a setup on these tasks. Of the presets' runs, those are the rows of the main table."""
     lines = [line for line in read_record(RESULTS / f"{setup.record}.jsonl") if line["env"] in envs]
     if setup.is_plain:
-        return [line for line in lines if masks_of(line) == setup.masks]
+        return [without_episodes(line) for line in lines if masks_of(line) == setup.masks]
     return [as_benchmark_row(line, setup) for line in lines]
+
+
+def without_episodes(line: Line) -> Line:
+    """A recorded run in its method's row, however many episodes it played. Their number changes only the error."""
+    flags = [flag for flag in line["flags"] if not flag.startswith("--eval-episodes")]
+    args = {name: value for name, value in line["args"].items() if name != "eval_episodes"}
+    return line | {"flags": flags, "args": args}
 
 
 def as_benchmark_row(line: Line, setup: Setup) -> Line:

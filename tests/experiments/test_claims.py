@@ -76,7 +76,7 @@ def test_the_manual_has_the_tables_of_our_records():
 
 
 def test_the_recorded_commands_give_the_recorded_settings_today():
-    names = ("defaults", "paper_nmse", "label_budget")
+    names = ("defaults", "claims", "paper_nmse", "label_budget")
     lines = [line for name in names for line in read_record(RESULTS / f"{name}.jsonl")]
     for line in (line for line in lines if line["seed"] == 1):
         name, *words = shlex.split(line["command"].replace(" -m ", " "))[1:]
