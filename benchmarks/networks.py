@@ -63,7 +63,7 @@ def draw(record: list[Line], path: Path) -> None:
         level = control["trained"]["nmse"]
         shown.append(axis.axhline(level, color="gray", linestyle=style, linewidth=1, label=control["script"]))
     shown += axis.plot([], [], "*", color="gray", markersize=12, label="the paper's value")
-    axis.set(title=ENV, xlabel="training samples", ylabel="linear-probe NMSE", xscale="log", yscale="log")
+    axis.set(xlabel="training samples", ylabel="linear-probe NMSE", xscale="log", yscale="log")
     ticks = {UNTRAINED: "untrained", **{10**power: f"{10**power:,}" for power in (4, 5, 6)}, PAPER_SAMPLES: "the paper"}
     axis.set_xticks(list(ticks), list(ticks.values()))
     axis.set_yticks([0.1, 0.2, 0.3, 0.5, 1, 2])
