@@ -71,7 +71,7 @@ def test_the_planned_runs_decide_every_claim(env, tmp_path, monkeypatch, capsys)
 def test_the_manual_has_the_tables_of_our_records():
     results, readme = ((ROOT / page).read_text() for page in ("docs/results.md", "README.md"))
     tables = main_table.manual_tables()
-    assert main_table.markdown(tables.pop("Main table: score")) in readme
+    assert main_table.markdown(tables.pop("README")) in readme
     assert [title for title, table in tables.items() if main_table.markdown(table) not in results] == []
 
 
