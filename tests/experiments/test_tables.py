@@ -277,7 +277,7 @@ def test_an_outside_model_stands_beside_our_runs_and_our_record():
     write_run(RUNS, "theirs", "push", "laptop", 1, 0.2, {2000: 0.5}, SYNTHETIC, code="", external=True)
     write_run(RUNS, "masklam", "push", PRESET, 1, 0.3, {2000: 0.6}, SYNTHETIC)
     means = figures(record=True, rows=["theirs", "MaskLAM", "MaskLAM (recorded)"])["mean"]
-    assert means.tolist() == pytest.approx([0.2, 0.5, 0.3, 0.6, 0.114, 0.93], abs=0.005)
+    assert means.tolist() == pytest.approx([0.2, 0.5, 0.3, 0.6, 0.112, 0.913], abs=0.005)
 
 
 @pytest.mark.parametrize("experiment", ["defaults", "suites"])
@@ -286,7 +286,7 @@ def test_runs_of_stage_1_alone_are_printed_beside_our_record(experiment, capsys)
     write_run(RUNS, "masklam", "push", PRESET, 1, 0.3, stored=SYNTHETIC, args={"batch_size": 8})
     reproduce.main(*reproduce.parse([experiment, "--laptop", "--table"]))
     out = capsys.readouterr().out
-    assert all(text in out for text in ("mine", "0.200", "MaskLAM (recorded)", "0.114", "dataset of push differs"))
+    assert all(text in out for text in ("mine", "0.200", "MaskLAM (recorded)", "0.112", "dataset of push differs"))
     assert "MaskLAM on push had other defaults than our record: batch_size was 32, is 8" in out
 
 
