@@ -119,6 +119,7 @@ def test_a_program_that_renders_itself_can_train_afterwards():
 # --- clips ---
 
 
+@pytest.mark.slow
 def test_the_presets_number_of_clips_is_a_limit_and_a_given_one_a_demand(capsys):
     write_clips(*(f"video{number}" for number in range(45)))
     make_data("--backgrounds clips")
@@ -129,6 +130,7 @@ def test_the_presets_number_of_clips_is_a_limit_and_a_given_one_a_demand(capsys)
         make_data("--backgrounds clips --num-videos 32 --data-dir other")
 
 
+@pytest.mark.slow
 def test_rollouts_keep_to_the_held_out_clips_when_their_folder_changes():
     write_clips(*(f"video{number}" for number in range(10)))
     make_data("--backgrounds clips --num-videos 1")
@@ -148,6 +150,7 @@ def test_rollouts_keep_to_the_held_out_clips_when_their_folder_changes():
         clips_with()
 
 
+@pytest.mark.slow
 def test_a_damaged_clip_is_named_before_rendering_and_before_training():
     write_clips(*(f"video{number}" for number in range(20)))
     make_data("--backgrounds clips --num-videos 0")
@@ -179,6 +182,7 @@ def test_long_clips_are_kept_on_disk_with_the_same_pixels(limit, is_mapped, monk
 # --- paths and files ---
 
 
+@pytest.mark.slow
 def test_a_tilde_is_the_home_folder(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     args = parse_flags(evaluate.Args, ["--backgrounds=~/clips", "~/run"], None)

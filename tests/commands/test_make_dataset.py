@@ -210,6 +210,7 @@ def test_the_noise_has_its_deviation_and_correlation(tmp_path, monkeypatch, corr
     assert np.corrcoef(noise[:-1].ravel(), noise[1:].ravel())[0, 1] == pytest.approx(correlation, abs=0.05)
 
 
+@pytest.mark.slow
 def test_a_dataset_resumes_with_the_settings_that_it_began_with(tmp_path, capsys):
     """Presets have changed between releases."""
     begun = {"pushes": 0.0, "action_noise": 0.2, "image_size": 16}

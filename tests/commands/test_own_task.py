@@ -119,6 +119,7 @@ def test_a_policy_like_those_of_stable_baselines_gets_the_dict_of_fetch(monkeypa
     assert item["reward"] in (0, -1) and item["masks"].any()
 
 
+@pytest.mark.slow
 def test_only_the_same_expert_resumes_and_only_if_the_command_names_it():
     make("--env cartpole-swingup --expert my_policy.py")
     shard = Path("data/cartpole-swingup/train/00001.h5")
@@ -138,6 +139,7 @@ def test_only_the_same_expert_resumes_and_only_if_the_command_names_it():
     assert shard.read_bytes() == before
 
 
+@pytest.mark.slow
 def test_random_actions_and_the_choices_of_a_begun_dataset_are_repeated():
     make("--env Hopper-v5 --expert random --agent leg --camera 0 0 1 3 90 0 --episode-length 50")
     shard = Path("data/Hopper-v5/train/00001.h5")

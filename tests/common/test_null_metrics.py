@@ -38,6 +38,7 @@ def test_the_open_loop_error_of_pairs_takes_all_transitions(tmp_path):
     assert (broken["open_loop"], broken["open_loop_reason"]) == (None, "the model's outputs are not finite")
 
 
+@pytest.mark.slow
 def test_a_run_on_pairs_with_constant_actions(tmp_path, real_figures, capsys):
     import_pairs(tmp_path, np.full((10, 2), 0.3))
     updates = "--lam-updates 2 --policy-updates 2 --decoder-updates 2 --batch-size 4 --num-labels 4 --no-compile"

@@ -261,6 +261,7 @@ def test_the_label_budgets_stand_beside_the_published_scores(capsys):
     assert re.search(r"recorded\): 128,000 \| 0.73 \|", out)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("labels", "rows", "marks"), [(32000, [], 2), (32000, ["MaskLAM"], 0), (4000, [], 0)])
 def test_published_scores_are_drawn_only_beside_as_many_labels(labels, rows, marks):
     write_run(RUNS, "masklam", "walker-run", "default", 1, 0.1, {1000: 0.1, labels: 0.2})

@@ -236,6 +236,7 @@ def videos(tmp_path_factory) -> Path:
     return write_videos(tmp_path_factory.mktemp("videos"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", TABLES)
 def test_tables_come_back_under_their_names(tmp_path, videos, case):
     header, row, expected = TABLES[case]

@@ -85,6 +85,7 @@ def test_every_row_is_as_published(published: Path, imported: Path, task: str, r
             assert (reward, success) == (np.float32(rows[t + 1]["reward"]), rows[t + 1]["terminated"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("task", SUBSETS)
 def test_rollouts_look_like_the_data(published: Path, imported: Path, task: str, tmp_path: Path) -> None:
     """All held-out clips, squashed; the samples' camera and colours are fixed, but a flag can say otherwise."""

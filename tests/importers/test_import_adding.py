@@ -101,6 +101,7 @@ def test_what_does_not_fit_changes_nothing(tmp_path, table, flags, message):
     assert files(tmp_path / "own") == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["move_shards", "write_listing", "write_json"])
 def test_an_interrupted_addition_leaves_the_dataset_whole_and_resumes(tmp_path, monkeypatch, step):
     def interrupt(*args):

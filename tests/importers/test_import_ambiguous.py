@@ -44,6 +44,7 @@ def held_out(episodes):
     return sorted(one.numbers[0] for one in episodes if one.split == "test")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["videos", "files", "groups"])
 @pytest.mark.parametrize(
     ("names", "expected"),

@@ -297,6 +297,7 @@ def test_libero_is_upside_down_and_stores_frames_after_their_actions(tmp_path):
     assert_complete(run(tmp_path, "arrays", tmp_path / "in"), 4)
 
 
+@pytest.mark.slow
 def test_aloha(tmp_path, capsys):
     jpegs = np.uint8([[*encoded(pixels[..., ::-1], "jpeg").ljust(3000, b"\0")] for pixels in FRAMES])
     for number, images in enumerate([FRAMES, jpegs, np.moveaxis(FRAMES, 3, 1) / 255, FRAMES[:5], FRAMES]):

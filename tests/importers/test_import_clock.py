@@ -75,6 +75,7 @@ def test_each_column_is_merged_by_its_kind(videos, tmp_path, rate):
     assert table.key.tolist() == ["up"] * 21 + ["down"] * 38
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ticks", "rate", "frames"),
     [

@@ -97,6 +97,7 @@ def set_cell(column: str, value: object) -> Callable[[Path], None]:
     return edit(lambda table: table.assign(**{column: [*table[column][:5], value, *table[column][6:]]}))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "file", "damage"),
     [

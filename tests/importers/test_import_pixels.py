@@ -208,6 +208,7 @@ def test_a_selection_that_leaves_two_cameras(tmp_path):
     assert names_in(tmp_path, "left/rgb") == ["take0/left/rgb", "take1/left/rgb"]
 
 
+@pytest.mark.slow
 def test_numbered_cameras_of_videos(tmp_path, capsys):
     for take in range(3):
         for camera in range(2):
@@ -261,6 +262,7 @@ def test_videos_are_paired_by_their_names(tmp_path, capsys, pattern, cameras):
     assert "left out" not in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_frames_are_matched_in_time_also_across_processes(tmp_path):
     source = film(tmp_path / "in", second=range(100, 100 + 2 * T - 3), rate=20)
     np.save(new(tmp_path / "actions/take0.npy"), ACTIONS)

@@ -41,6 +41,7 @@ def test_ntsc_has_even_steps_at_a_round_rate(tmp_path):
     assert steps(run(tmp_path, "videos", tmp_path / "in", "--fps", 10)) == {3}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [(), ("--fps", 20)])
 @pytest.mark.parametrize("slow", [2, 3])
 def test_a_camera_that_slows_down(tmp_path, slow, flags):
@@ -52,6 +53,7 @@ def test_a_camera_that_slows_down(tmp_path, slow, flags):
     assert steps(run(tmp_path, "videos", source, *flags, *KEEP, name="kept")) == {1, slow}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("camera", "flags", "expected"),
     [(25, "", {5}), (25, "--fps 10", {5}), (24, "", {4}), (28, "", {9, 10}), (20, "", {2}), (10, "--stride 2", {1})],

@@ -111,6 +111,7 @@ def no_figures(monkeypatch):
     monkeypatch.setattr(export_latents, "draw_components", lambda *args: None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", ["masklam", "laom_labels", "lapo_slots", "baselines.bc", "baselines.idm"])
 def test_runs_shrink_their_default_budget(tmp_path, capsys, no_figures, script):
     import_some(tmp_path, [0, 1, 2], 6, "--test", 0.34)

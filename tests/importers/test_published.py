@@ -63,6 +63,7 @@ def test_eigen_cam_of_keypoints_lies_on_each_tiles_ball(load):
     assert hottest_columns() == pytest.approx(9 + 4 * np.arange(10), abs=3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("script", "flag"), [("lapo", "--keypoint_flow=True"), ("masklam", "--keypoint-flow")])
 def test_keypoint_flow_brings_its_schedule_and_flags_overrule_it(load, script, flag):
     film_straight_takes(speed=4, frames=12)
@@ -88,6 +89,7 @@ def test_imported_masks_are_flipped_with_liberos_frames(load, capsys):
     assert "warning: the frames were flipped on import (--flip vertical)" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("script", "offset"), [("masklam", 10), ("lapo", 5), ("masklam", 4)])
 def test_part_motion_names_the_offsets_that_it_measures(load, capsys, script, offset):
     film_straight_takes(speed=1, frames=30)
@@ -120,6 +122,7 @@ def test_formats_without_a_reader_are_named(load, kind):
             load(f"{kind} {source}")
 
 
+@pytest.mark.slow
 def test_a_run_probes_the_transitions_in_view_and_ends_with_what_it_predicts(load, capsys):
     for number in range(10):
         rng = np.random.default_rng(number)

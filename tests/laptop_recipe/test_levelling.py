@@ -123,6 +123,7 @@ def test_frames_stay_as_they_are_and_a_line_says_why(rolled, data_dir, tmp_path,
     assert not levelling.find_floor(dataset)(torch.randint(256, (3, 32, 32, 3), dtype=torch.uint8)).any()
 
 
+@pytest.mark.slow
 def test_the_decoder_and_the_policy_see_levelled_frames_and_stage_1_does_not(rolled, tmp_path):
     words = f"{tiny_runs.MOTION} --decode-first --lam-updates 2 --decoder-updates 2 --probe-size 4 --level-frames"
     with (

@@ -61,6 +61,7 @@ def test_the_loss_keeps_the_next_frame_for_the_idm_and_compares_the_last(script)
     assert not model.idm.fine_scores[1].weight.grad.any()  # or parts would go where nothing moves
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", ["lapo", "masklam"])
 def test_training_takes_the_largest_offset(script, data_dir, tmp_path):
     flags = f"--env planted --data-dir {data_dir} --part-motion --warp --predict-later --max-offset 4 --stages lam"

@@ -26,6 +26,7 @@ def run(script, folder, words):
     return next(folder.glob("runs/*/planted/x/seed1"))
 
 
+@pytest.mark.slow
 def test_the_policy_clones_corrected_actions_and_keeps_its_labels(tmp_path, monkeypatch):
     dataset = Dataset(planted.write(tmp_path / "data", train=100, test=2, size=16, plain=True), "planted", "train")
     rng = np.random.default_rng(0)

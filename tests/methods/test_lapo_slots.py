@@ -267,6 +267,7 @@ def test_slots_learn_to_separate_a_planted_agent():
     assert any(learns_the_agent(seed) for seed in (4, 3, 2))
 
 
+@pytest.mark.slow
 def test_the_slots_have_a_control_that_their_training_does_not_change(tmp_path, monkeypatch):
     planted.write(tmp_path / "data", train=4, test=2, length=10)
     flags = "--env planted --lam-labels 40 --slots-updates 2 --batch-size 4 --pca-components 2 --stages lam".split()

@@ -87,6 +87,7 @@ def test_whole_run(script, env, whole_run):
         assert (run_dir / picture).stat().st_size > 10_000 or (script, env) != IN_FULL  # else it is there, but empty
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_the_loss_of_each_stage_falls(script, whole_run):
     metrics = read_metrics(whole_run(script, "cheetah-run"))

@@ -39,6 +39,7 @@ def moving(shifts, size=32):
     return {"frames": torch.stack(frames), "masks": mask.repeat(len(shifts), 7, 1)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS)
 @pytest.mark.parametrize("predict_later", [True, False])
 def test_training_recovers_a_known_shift(script, predict_later):
@@ -113,6 +114,7 @@ def test_reduced_masks_hold_the_covered_share(factor):
     torch.testing.assert_close(resize(masks, 8)[:, :, 0], F.avg_pool2d(masks[:, :, 0], factor))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_only_action_decoders_read_the_longer_span(script, tmp_path, monkeypatch):
     offsets = []

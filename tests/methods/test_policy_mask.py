@@ -144,6 +144,7 @@ def test_a_label_budget_gives_the_same_policy_alone_and_after_another(scenes, tm
     torch.testing.assert_close(*weights, rtol=0, atol=0)
 
 
+@pytest.mark.slow
 def test_training_prepares_each_frame_once_and_sees_what_a_rollout_sees(scenes, tmp_path, monkeypatch):
     prepare, seen = HistoryPolicy.prepare, []
 
@@ -186,6 +187,7 @@ def test_frozen_codes_and_nearby_actions_stay_in_their_episode(data_dir):
     assert batch["codes"][order].equal(dataset.read("frames", index).flatten(2))
 
 
+@pytest.mark.slow
 def test_a_methods_run_acts_alike_on_a_video_and_frame_by_frame(scenes, tmp_path):
     short = "--lam-updates 2 --decoder-updates 2 --policy-updates 20"
     words = f"--env planted --data-dir {scenes} --variant x {tiny_runs.DECODE_FIRST} {MASKED} {short}"

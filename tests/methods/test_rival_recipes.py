@@ -49,6 +49,7 @@ def train_set(data_dir):
     return Dataset(data_dir, "planted", "train")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "flags"),
     [
@@ -213,6 +214,7 @@ def test_slots_can_take_an_early_blocks_features_and_standardize_them(blocks):
     torch.testing.assert_close(standardized, expected, atol=1e-3, rtol=0)
 
 
+@pytest.mark.slow
 def test_the_slots_go_on_from_the_best_of_their_starts_also_after_a_kill(tmp_path, monkeypatch):
     planted.write(tmp_path / "data", train=4, test=2)
     begun_with, train = {}, lapo_slots.train

@@ -53,6 +53,7 @@ def train(data_dir, tmp_path, monkeypatch):
     return train
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("preset", ["--quick", "--laptop"])
 @pytest.mark.parametrize("title", VARIANTS)
 def test_a_variant_of_the_manual_changes_the_loss(title, preset, train, monkeypatch):
@@ -87,6 +88,7 @@ def weights(stage="lam"):
     return torch.load(RUN / f"{stage}.pt")["model"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("network", ["resnet", "keep_weights(resnet)"])
 def test_a_pretrained_encoder_keeps_its_weights(network, train, monkeypatch):
     pretrained = require_resnet(monkeypatch)["layer4.1.conv2.weight"]
@@ -178,6 +180,7 @@ def test_a_flag_that_an_assigned_idm_would_ignore_is_refused(flag, train):
         train(f"--laptop {flag}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("preset", ["--quick", "--laptop", "--laptop --censored-loss"])
 def test_an_edit_of_the_policys_criterion_trains_with_every_preset(preset, train):
     flags = f"{preset} --stages all --num-labels 50"
@@ -221,6 +224,7 @@ SWISH = "def swish(x):\n    return x * x.sigmoid()\n\n\nclass ResidualBlock"
 FLAG = "    slope: float = 0.1\n    idm_scale: int"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("names", "changes"),
     [
@@ -242,6 +246,7 @@ def test_a_run_that_would_use_no_edit_is_refused(names, changes, train):
     assert train("--quick", resume=True)[1] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "old", "new", "flags", "way_on"),
     [
@@ -288,6 +293,7 @@ def test_comments_and_a_switch_of_ones_own_are_no_unused_edits(train):
     assert train("--laptop")[1] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("network", "before", "old", "new"),
     [

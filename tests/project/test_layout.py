@@ -87,6 +87,7 @@ def test_ctrl_c_ends_workers_but_not_their_caller(library_process, real_processe
     assert system.call_in_worker(handler, os.getppid()) is signal.SIG_DFL
 
 
+@pytest.mark.slow
 def test_the_methods_and_the_api_start_without_slow_libraries(tmp_path):
     program = f"import sys, trained.inference, {', '.join(METHODS)}; print(*sys.modules)"
     modules = set(python("-c", program, cwd=tmp_path).stdout.split())

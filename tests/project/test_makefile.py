@@ -40,6 +40,7 @@ def make(*words: str, **variables: str) -> tuple[str, list[str]]:
     return ended.stdout + ended.stderr, Path("commands").read_text().splitlines()
 
 
+@pytest.mark.slow
 def test_the_quick_start_prints_no_recipe_and_passes_flags_to_both_runs():
     printed, commands = make("quickstart", "FLAGS=--compile --device cpu", SLURM_GPUS_ON_NODE="1")
     assert [line.split()[0] for line in printed.splitlines() if line] == ["[1/4]", "[2/4]", "[3/4]", "[4/4]", "Open"]
@@ -55,6 +56,7 @@ def test_an_unusable_gpu_stops_the_quick_start_before_rendering():
     assert "[4/4]" in make("quickstart", "DEVICE=cpu", SLURM_GPUS_ON_NODE="1")[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("target", ["quickstart", "test", "demo"])
 def test_a_new_container_gets_opengl_beside_an_old_environment(target):
     make(target, "DEVICE=cpu")

@@ -53,6 +53,7 @@ def test_holding_still_at_the_goal_and_grasping_are_cloned(tmp_path):
     assert pauses.later(dataset, is_paused, [2, 7, 100])[[0, 14]].tolist() == [[12, 32, 59], [31, 59, 59]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_pose", [True, False])
 @pytest.mark.parametrize("frames", [-2, 0, 1, 4])
 def test_the_offset_of_targets_and_of_displacements(tmp_path, frames, is_pose):

@@ -60,6 +60,7 @@ def test_the_agent_is_found_in_another_light(args, way):
         make_masks.main(replace(args, **flags, align=False))
 
 
+@pytest.mark.slow
 def test_a_loaded_run_makes_the_stored_masks_in_another_light(args):
     make_masks.main(replace(args, student=args.data_dir / "student.pt"))
     flags = "--env desk --mask-source sam --stages lam --lam-updates 1 --encoder patch --variant x"

@@ -196,6 +196,7 @@ def test_a_killed_run_goes_on_to_the_same_bytes(checkpoint, tmp_path, capsys):
         make_masks.main(replace(args, box=(1, 2, 30, 40)))
 
 
+@pytest.mark.slow
 def test_a_render_is_added_later_under_the_same_name(checkpoint, tmp_path):
     """Nothing changes that runs on the first render have mapped or recorded."""
     folder = tmp_path / "cheetah-run"

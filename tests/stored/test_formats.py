@@ -81,6 +81,7 @@ def test_datasets_and_masks(stored):
             np.testing.assert_array_equal(np.unpackbits(packed), np.ravel(masks))
 
 
+@pytest.mark.slow
 @EACH_FORMAT
 def test_the_commands_of_datasets_and_masks_make_only_what_is_missing(stored, tmp_path):
     data_dir = shutil.copytree("data", tmp_path / "data")
@@ -137,6 +138,7 @@ def test_a_run_gives_the_outputs_of_its_release(stored, run):
         np.testing.assert_allclose([*map(controller, frames)], outputs["controls"], rtol=1e-4, atol=1e-3)
 
 
+@pytest.mark.slow
 @OLDER_ONES_SLOW
 def test_the_tools_read_a_run(stored, tmp_path, capsys):
     run = copy_of(MASKLAM, tmp_path / "runs")
@@ -157,6 +159,7 @@ def test_the_tools_read_a_run(stored, tmp_path, capsys):
     assert f"{result['trained']['nmse']:.3f}" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("stored", "run"),
     [(commit, run) for commit, run in RUNS if commit == FORMATS[-1] or run.parts[1] in ("masklam", "keypoint_policy")],

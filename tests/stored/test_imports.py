@@ -56,6 +56,7 @@ def assert_same_episodes(folder: Path, expected: list) -> None:
             np.testing.assert_allclose(episode.actions, old.actions, atol=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("commit", "name"), [(commit, name) for commit in IMPORTS for name in IMPORTS[commit] if name != "idle"]
 )

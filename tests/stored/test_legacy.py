@@ -102,6 +102,7 @@ def test_imported_dataset(old, new):
         np.testing.assert_array_equal(np.unpackbits(dataset.load("video/mask")[frames]), masks.ravel())
 
 
+@pytest.mark.slow
 @BOTH
 @pytest.mark.parametrize("script", ["lapo", "masklam", "laom_labels", "laof", "lapo_slots"])
 def test_run_keeps_its_numbers_and_latent_actions(old, new, commit, script, capsys):

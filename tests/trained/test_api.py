@@ -84,6 +84,7 @@ def test_the_page():
     assert sys.modules["masklam"] is masklam
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("script", "flags"), [("masklam", "--mask-source sam"), ("lapo", tiny_runs.MOTION)])
 def test_next_frames_are_the_forward_models_and_follow_z(script, flags):
     train(script, f"--variant tiny --stages lam {flags}")
@@ -114,6 +115,7 @@ def test_actions_are_the_trained_policys(num_labels, stage):
     np.testing.assert_allclose(run.actions(windows[:, 2]), expected, atol=1e-4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("script", "flags"), [("laof", "--batch-size 2"), ("lapo_slots", "--slots-updates 1")])
 def test_methods_that_need_no_masks(script, flags, folder):
     shutil.copy(folder / "raft.pth", ".")

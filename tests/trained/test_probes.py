@@ -216,6 +216,7 @@ def test_a_control_reads_the_action_from_features_that_show_it(planted):
     assert metrics["counterfactual_k1"] < 0.8 and metrics["counterfactual_without_future"] > 0.95
 
 
+@pytest.mark.slow
 def test_the_silhouettes_get_both_probes(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     sizes = "--image-size 32 --episode-length 70 --train-transitions 280 --test-transitions 70"

@@ -52,6 +52,7 @@ def change(part):
     write_arrays(DATA / place, arrays)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", CHANGES)
 def test_other_content_is_refused_by_all_that_reuse_a_result(part):
     def scorer():

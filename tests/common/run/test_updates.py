@@ -62,6 +62,7 @@ def test_an_edited_copy_neither_resumes_nor_reports_without_the_flag(capsys):
     assert LOSS[0] in (MINE / "mine.py").read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("place", "old", "new"),
     [
@@ -283,6 +284,7 @@ def test_lam_from_gives_the_run_that_training_stage_1_again_gives(script):
     assert TrainedRun(taken, "cpu").actions(FRAMES).shape == (3, 2)
 
 
+@pytest.mark.slow
 def test_lam_from_refuses_other_data_settings_and_code_of_stage_1(data_dir):
     python(f"lapo.py {TINY} --stages lam")
     take = f"mine.py {TINY} --lam-from {LAPO}"

@@ -46,6 +46,7 @@ def test_every_task_of_the_suite_starts_and_shows_its_agent_before_a_clip(name):
         np.testing.assert_array_equal(play(other, 0.3)["state"], observation["state"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "agent", "objects"),
     [

@@ -204,6 +204,7 @@ def test_first_frame_shows_the_objects_where_they_are():
     assert (first[0] != first[1]).any(2).sum() > 50  # the window stands elsewhere
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["hopper-hop", "pick-place"])
 def test_rendering_does_not_touch_the_physics(name):
     assert_same(rollout(fast_env(name, renders=()), 1, 30), rollout(fast_env(name), 1, 30))
