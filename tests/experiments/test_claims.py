@@ -75,6 +75,12 @@ def test_the_manual_has_the_tables_of_our_records():
     assert [title for title, table in tables.items() if main_table.markdown(table) not in results] == []
 
 
+def test_the_readme_has_the_recorded_returns_of_the_quick_start():
+    lines = [line for line in read_record(ROOT / "benchmarks/results/readme.jsonl") if line["env"] == "cheetah-run"]
+    returns = {line["script"]: line["policy-500"]["return"] for line in lines}
+    assert f"return of {returns['masklam']:.0f}, LAPO {returns['lapo']:.0f}," in (ROOT / "README.md").read_text()
+
+
 def test_the_recorded_commands_give_the_recorded_settings_today():
     names = ("defaults", "claims", "paper_nmse", "label_budget")
     lines = [line for name in names for line in read_record(RESULTS / f"{name}.jsonl")]
