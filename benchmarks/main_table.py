@@ -20,7 +20,6 @@ from lamtools.experiments.records import RESULTS, read_record
 from lamtools.experiments.reports import UNMASKED_TITLE, recorded, suites_table, with_pose, with_titles
 from lamtools.experiments.rows import choose_rows, name_rows
 
-README_TASKS = ["cheetah-run", "push", "pick-place"]
 SUITE_ROWS = ["MaskLAM", "LAPO", "BC=behavior cloning"]
 LABEL_NAMES = {"MaskLAM": "MaskLAM", "LAPO": "LAPO", "BC": "behavior cloning", "IDM": "supervised IDM"}
 MAIN_ROWS = ["LAPO", "LAOM-Labels=LAOM-Labels (20,000 labels in stage 1)", "LAOF", "LAPO-Slots", "MaskLAM"]
@@ -51,7 +50,7 @@ def label_scores() -> pd.DataFrame:
 def manual_tables() -> dict[str, pd.DataFrame]:
     """The tables by their titles."""
     main, probed = preset_runs(MAIN_TASKS, MAIN_ROWS), benchmark_runs()
-    headline = tables.values_of(preset_runs(README_TASKS, ["LAPO", "MaskLAM"]), ["score"])
+    headline = tables.values_of(preset_runs(MAIN_TASKS, ["LAPO", "MaskLAM"]), ["score"])
     all_tables = {"README": tables.pivot(headline, ["label"], ["task"])}
     all_tables["All tasks"] = suites_table(preset_runs(DCS + DMW, SUITE_ROWS))
     for metric in ("score", "nmse", "action_nmse"):
