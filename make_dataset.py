@@ -42,7 +42,8 @@ from common.cli import (
 from common.sim.distractors import DistractorConfig, check_clips, davis_clips
 from common.sim.envs import DistractingEnv, make_env, register, stack_rows
 from common.sim.experts import Expert, expert_for
-from common.sim.rendering import Quality, is_software
+from common.sim.rendering import Quality
+from common.starter import starter_settings
 from common.system import cpu_count
 from common.tasks import TASKS, get_task, is_meta_world
 
@@ -53,7 +54,6 @@ NEVER_KEPT = ("env", "seed", "renders")  # a command that resumes a dataset must
 CODE = ("expert", "env_module")  # they may name code, which runs only if the command itself names it
 OMITTED_IF_OFF = ("action_noise", "noise_correlation", "pushes", "seed", "laptop", "starter")  # from meta.json
 OMITTED_IF_OFF += ("env_module", "camera", "agent")
-SOFTWARE_QUALITY = {"dcs": "smooth", "dmw": "draft"}  # of --starter, if no GPU renders
 
 # What each preset changes, on Meta-World (dmw), and on the Control Suite (dcs) and all other tasks.
 SIZES = ("train_transitions", "test_transitions", "shard_transitions")
@@ -131,7 +131,7 @@ class Args:
     check: bool = False
     """make nothing; only refuse a folder that was begun with other settings"""
     starter: bool = False
-    """the paper's distractors in under 10 GB; a method script without a preset makes it on a machine with a GPU"""
+    """data for the paper's networks in under 10 GB; a method script without a preset makes it on a large GPU"""
     pushes: float = 0.0
     """Control Suite: standard deviation, in rad/s, of random pushes that tilt the body in one of 50 steps"""
     env_module: str | None = None
@@ -163,7 +163,7 @@ def defaults(env: str, quick: bool, laptop: bool = False, starter: bool = False,
     task = get_task(env)
     sizes, changes = PAPER_SIZES, {"expert": "laom"}
     if starter:
-        sizes, changes = STARTER_SIZES, {"renders": ("distractor",), "starter": True}
+        sizes, changes = STARTER_SIZES, starter_settings(env) | {"renders": ("distractor",), "starter": True}
     elif laptop:
         changes = LAPTOP | LAPTOP_BY_SUITE[suite_of(env)] | LAPTOP_BY_TASK.get(env, {}) | {"laptop": True}
         sizes = LAPTOP_SIZES
@@ -204,20 +204,6 @@ def as_flags(settings: dict[str, Any]) -> list[str]:
     for name, value in settings.items():
         words += [f"--{name.replace('_', '-')}", *map(str, np.atleast_1d(value))]
     return words
-
-
-def with_affordable_quality(args: Args) -> Args:
-    """The arguments of a new starter dataset, with a cheaper quality if OpenGL renders in software."""
-    with contextlib.closing(
-        make_env(args.env, args.env_module, renders=("clean",), quality="fast", agent=args.agent)
-    ) as env:
-        env.reset(seed=0)
-        if not is_software(env.renderer):
-            return args
-    quality = SOFTWARE_QUALITY[suite_of(args.env)]
-    cause = "OpenGL renders in software, where shadows and reflections (--quality full) would take hours"
-    print(f"{cause}, so this takes --quality {quality}", flush=True)
-    return replace(args, quality=quality)
 
 
 def settings_of(args: Args) -> dict[str, Any]:
@@ -452,8 +438,6 @@ def main(args: Args, given: Collection[str] = ()) -> None:
         print("warning: --noise-correlation has no effect without --action-noise")
     if args.check:
         return
-    if args.starter and not is_begun and "quality" not in chosen:
-        args = with_affordable_quality(args)
     settings = {name: value for name, value in settings_of(args).items() if value or name not in OMITTED_IF_OFF}
     shards, jobs = plan_shards(args)
     if args.starter:

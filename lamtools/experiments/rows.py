@@ -16,6 +16,7 @@ import pandas as pd
 
 from common.arguments import field_name
 from common.cli import UserError
+from common.starter import is_other_starter
 from common.tasks import TASKS, has_paper_episodes, is_meta_world
 from lamtools.experiments.paper import DCS, DMW, paper_value, suite_of
 from lamtools.experiments.records import Line, dataset_settings
@@ -84,6 +85,7 @@ def start_row(line: Line) -> dict[str, Any]:
         flags -= {"--no-loss-mask", "--no-mask-channel"}
     notes = [line["variant"]] if line["variant"] else []
     notes += [f"{data['backgrounds']} backgrounds"] if data.get("backgrounds", "davis") != "davis" else []
+    notes += ["other starter"] if is_other_starter(line["env"], data) else []
     notes += [f"converted from {line['converted_from']}"] if "converted_from" in line else []
     notes += [EARLIER_CODE] if line.get("is_outdated") else []
     notes += [CHANGED_CODE] if line.get("accepted_new_code") else []

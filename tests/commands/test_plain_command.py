@@ -27,6 +27,7 @@ import masklam
 from common import arguments, cli, missing_data, pictures
 from common.cli import UserError, read_json
 from common.missing_data import run_script
+from common.tasks import has_paper_episodes
 from lamtools.segmentation.student import Student, save_student
 from lamtools.segmentation.weights import download
 
@@ -145,10 +146,12 @@ def test_on_a_cpu_a_laptop_dataset_selects_its_preset_wherever_it_lies(script):
 
 
 @pytest.mark.parametrize("env", ["cheetah-run", "push"])
-def test_the_starter_has_the_papers_distractors_and_enough_labels(env):
+def test_the_starter_has_the_papers_moving_camera_and_colors_and_enough_labels(env):
     starter, paper = parsed(f"python make_dataset.py --env {env} --starter"), make_dataset.defaults(env, False)
     changed = {name for name, value in vars(paper).items() if getattr(starter, name) != value}
-    assert changed <= {"starter", "train_transitions", "test_transitions", "renders", "expert"}
+    assert not changed & {"backgrounds", "camera_scale", "color_scale", "image_size", "action_noise"}
+    assert has_paper_episodes(env, vars(paper)) and paper.quality == "full" and paper.num_videos is None
+    assert has_paper_episodes(env, vars(starter)) == (env == "push")
     assert starter.train_transitions >= max(masklam.defaults(env, False).num_labels)
     assert make_dataset.gigabytes_of(starter, starter.train_transitions + starter.test_transitions) < 10
 
@@ -367,23 +370,17 @@ def test_the_starter_gets_enough_updates_unless_the_user_counts_them(flags, upda
     assert [call.args[5] for call in progress.call_args_list] == [*updates, 1]
 
 
-@pytest.mark.parametrize(
-    ("renderer", "flags", "quality"),
-    [("llvmpipe", "", "smooth"), ("llvmpipe", "--quality full", "full"), ("Fake GPU", "", "full")],
-)
-def test_software_renders_a_cheaper_starter_which_resumes_anywhere(renderer, flags, quality, monkeypatch, capsys):
-    monkeypatch.setitem(globals(), "SMALL", SMALL.removesuffix("--quality fast"))
-    command = "python make_dataset.py --starter --backgrounds synthetic"
-    with mock.patch("common.sim.rendering.describe_renderer", return_value=renderer):
-        run(f"{command} {flags}")
-    assert ("so this takes --quality smooth" in capsys.readouterr().out) == (quality == "smooth")
-    shard = DATA / "test/00000.h5"
+def test_a_starter_of_an_earlier_release_resumes_with_its_settings():
+    command = "make_dataset.py --starter --backgrounds synthetic --image-size 32 --workers 1"
+    command += " --train-transitions 10 --test-transitions 10"
+    with mock.patch("common.starter.starter_settings", return_value={"episode_length": 10}):
+        research.python(command)
+    shard, meta = DATA / "test/00000.h5", read_json(DATA / "meta.json")
+    assert "pushes" not in meta and meta["num_videos"] is None and meta["quality"] == "full"
     before = shard.read_bytes()
     shard.unlink()
-    other = "Fake GPU" if quality == "smooth" else "llvmpipe"
-    with mock.patch("common.sim.rendering.describe_renderer", return_value=other):
-        run(command)
-    assert read_json(DATA / "meta.json")["quality"] == quality and shard.read_bytes() == before
+    research.python(command)
+    assert read_json(DATA / "meta.json") == meta and shard.read_bytes() == before
 
 
 def test_a_clean_runs_dataset_gets_masks_of_the_other_render_and_the_run_names_its_results(capsys):
