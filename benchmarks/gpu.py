@@ -18,6 +18,7 @@ import itertools
 import sys
 import tempfile
 import time
+import warnings
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -131,6 +132,7 @@ def method(name: str, args: Args, folder: Path) -> Record:
 
         torch.save(getattr(optical_flow, f"raft_{settings.raft}")().state_dict(), settings.raft_checkpoint)
 
+    warnings.filterwarnings("error", "torch.compile failed")  # the script would go on eagerly
     first, last = (3, 5) if args.tiny else (10, 50)
     updates, times, counter = itertools.count(1), [clock(device)], FlopCounterMode(display=False)
     eager = contextlib.ExitStack()
@@ -155,7 +157,7 @@ def method(name: str, args: Args, folder: Path) -> Record:
     seconds, tflop = (times[2] - times[1]) / (last - first), counter.get_total_flops() / 1e12
     costs = {"ms": 1000 * seconds, "tflop": tflop, "tflop_per_s": tflop / seconds}
     costs |= {"gib": torch.cuda.max_memory_allocated() / 2**30, "start_s": times[1] - times[0]}
-    return costs | {"batch_size": settings.batch_size}
+    return costs | {"batch_size": settings.batch_size, "compiled": settings.compile}
 
 
 def tracking(is_compiled: bool, args: Args, folder: Path) -> Record:
@@ -165,6 +167,7 @@ def tracking(is_compiled: bool, args: Args, folder: Path) -> Record:
     predictor, size = load_predictor(None, resolution, device), dataset.image_size
     if is_compiled and not args.tiny:
         sam.compile_predictor(predictor)
+        torch._dynamo.config.suppress_errors = False  # SAM would go on eagerly
     tracker = sam.Tracker(predictor, np.tile([0.2, 0.4, 0.8, 0.8], (episodes, 1)) * size, size, warm_up + timed)
     starts = dataset.episode_start[:episodes, None]
 

@@ -28,7 +28,6 @@ def get_device(name: str) -> torch.device:
             torch.set_num_threads(cpu_count())
         torch.set_float32_matmul_precision("high")
         torch.backends.cudnn.benchmark = True
-        torch.backends.cudnn.benchmark_limit = 0  # try all algorithms; the default stops after ten
         if device.type == "cuda" and device.index is not None:
             torch.cuda.set_device(device)  # memory statistics and pinned memory use the current device
             os.environ[TRAINING_GPU] = str(device.index)
@@ -54,6 +53,14 @@ def without_cudnn_search() -> Iterator[None]:
         yield
     finally:
         torch.backends.cudnn.benchmark = before
+
+
+def seed_generators(seed: int, device: torch.device) -> None:
+    """Seeds torch on the CPU and on this device. torch.manual_seed would also seed the caller's other GPUs."""
+    torch.default_generator.manual_seed(seed)
+    if device.type == "cuda":
+        with torch.cuda.device(device):
+            torch.cuda.manual_seed(seed)
 
 
 def on_cpu(batches: Iterable[torch.Tensor]) -> Iterator[torch.Tensor]:

@@ -17,7 +17,7 @@ from tqdm import tqdm
 
 from common.cli import UserError, in_worker, spawning, watching_workers, without_main
 from common.data import HISTORY, NO_LABELS, Batch, Dataset, ordered
-from common.device import at_most_threads, autocast, on_cpu, without_cudnn_search
+from common.device import at_most_threads, autocast, on_cpu, seed_generators, without_cudnn_search
 from common.masks import unpack_masks
 from common.system import call_in_worker, cpu_count
 from common.tasks import TASKS, rollout_steps
@@ -45,7 +45,7 @@ def outputs(
     progress: str = "",
 ) -> Tensor:
     """`function` (B, ...) of the transitions t (N,): float32 (N, ...) on the CPU. progress: a bar's title."""
-    torch.manual_seed(SEED)  # for a method that draws random numbers; training sets its own seed in every update
+    seed_generators(SEED, device)  # for a method that draws random numbers; training seeds each update
     results, done = torch.empty(0), 0
     with autocast(device), tqdm(None, progress, len(t), unit="frame", disable=None if progress else True) as bar:
         for rows in on_cpu(function(batch).float() for batch in ordered(dataset, fields, t, device)):
@@ -159,7 +159,7 @@ def shares(
         return not_measured("background_share", reason) | not_measured("agent_share", reason)
 
     def infer(batch: Batch) -> Tensor:
-        torch.manual_seed(SEED)
+        seed_generators(SEED, device)
         return encode(batch).float()
 
     moves = []

@@ -19,7 +19,7 @@ from common import evaluation
 from common.arguments import PRESETS, expand_home, validate_args
 from common.cli import UserError
 from common.data import NO_LABELS, Batch, Dataset
-from common.device import choose_device
+from common.device import choose_device, seed_generators
 from common.installation import SCRIPTS, import_file
 from common.limits import COUNT_OR_ZERO, TRAINING_RANGES, check_name, check_number
 from common.masks import unpack_masks
@@ -154,6 +154,11 @@ class Scorer:
         with torch.random.fork_rng([self.device] if self.device.type == "cuda" else []), evaluation_mode():
             yield
 
+    def call(self, function: Callable[[Any], Any], inputs: Any) -> Tensor:
+        """Calls the user's function without the bfloat16 autocast in which our own networks run on a GPU."""
+        with torch.autocast("cuda" if self.device.type == "cuda" else "cpu", enabled=False):
+            return torch.as_tensor(function(inputs))
+
     def rendered(self, kind: Kind, count: int) -> list[Dataset]:
         """The splits of a probe that renders its own data; none if it is skipped, or no built-in expert can play."""
         if not count or self.dataset.render == "video" or self.dataset.env not in TASKS:
@@ -180,7 +185,7 @@ class Scorer:
             if self.dataset.max_offset > 1 and batch["frames"].shape[1] == self.dataset.history + 1:  # k is 1
                 for name in batch.keys() - {"state"}:
                     batch[name] = torch.cat([batch[name], batch[name][:, 1:]], dim=1)
-            z = torch.as_tensor(encode({name: tensor.clone() for name, tensor in (batch | {"k": stored["k"]}).items()}))
+            z = self.call(encode, {name: tensor.clone() for name, tensor in (batch | {"k": stored["k"]}).items()})
             if z.ndim != 2 or len(z) != len(stored["k"]):
                 raise UserError(f"encode must return the shape ({len(stored['k'])}, d_z), not {tuple(z.shape)}")
             return z
@@ -236,7 +241,7 @@ class Scorer:
             raise UserError(f"{self.test_set.folder} holds recordings, whose open-loop error needs a stateless policy")
 
         def checked(frames: Tensor) -> Tensor:
-            actions = torch.as_tensor(act(frames.clone()))
+            actions = self.call(act, frames.clone())
             if actions.shape != (shape := (len(frames), self.test_set.meta["action_dim"])):
                 raise UserError(f"act must return the shape {shape}, not {tuple(actions.shape)}")
             if actions.isnan().any():
@@ -245,7 +250,7 @@ class Scorer:
 
         checked.history = int(history)  # type: ignore[attr-defined]
         with self.scoring():
-            torch.manual_seed(evaluation.SEED)  # for a policy that samples its actions
+            seed_generators(evaluation.SEED, self.device)  # for a policy that samples its actions
             metrics = evaluation.rollout(checked, self.test_set, self.args, self.device, reset=reset)
         return self.record(f"policy-{num_labels}", f"policy-{num_labels}", metrics)
 

@@ -25,12 +25,17 @@ from trained.own_data import require_own_data
 Picture = Callable[[str, str], Path]  # adds a figure with this name and caption to a page, and returns its path
 
 
-def models(runs: pd.DataFrame, data_dir: Path | None) -> Iterator[tuple[str, Any, Any, nn.Module, Dataset]]:
-    """The name of each run, its script and arguments, its latent action model, and the held-out split."""
+def models(
+    runs: pd.DataFrame, data_dir: Path | None, device: str = "cpu"
+) -> Iterator[tuple[str, Any, Any, nn.Module, Dataset]]:
+    """The name of each run, its script and arguments, its latent action model on the device, and the held-out split.
+
+    The model cannot be moved afterwards: LAPO-Slots' DINOv2 is no submodule, and would stay behind.
+    """
     for run in runs.itertuples():
         folder = Path(run.line["folder"])
         try:
-            module, args, model, _ = load_run(folder, "cpu")
+            module, args, model, _ = load_run(folder, device)
             args.data_dir = data_dir or args.data_dir
             test_set = open_split(args, "test", module.FIELDS)
             require_own_data(folder, test_set)
@@ -48,8 +53,8 @@ def umap_plots(picture: Picture, env: str, runs: pd.DataFrame, data_dir: Path | 
     import umap  # only here: it takes seconds
 
     runs, places, device = runs[runs.nmse.notna()], {}, get_device("auto")  # without actions there are no colours
-    for method, module, args, model, test_set in models(runs, data_dir):
-        encode, t = partial(module.encode, model.to(device), args=args), test_set.some(3000, labelled=True)
+    for method, module, args, model, test_set in models(runs, data_dir, str(device)):
+        encode, t = partial(module.encode, model, args=args), test_set.some(3000, labelled=True)
         z = evaluation.outputs(encode, test_set, module.FIELDS, t, device).numpy()
         with warnings.catch_warnings(action="ignore"):  # about its next version
             places[method] = umap.UMAP(random_state=0, n_jobs=1).fit_transform(z), test_set.rows["action"][t]

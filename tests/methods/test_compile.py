@@ -4,7 +4,6 @@ import re
 import subprocess
 import sys
 from pathlib import Path
-from types import SimpleNamespace
 
 import lowering
 import planted
@@ -16,11 +15,13 @@ from functorch.compile import make_boxed_func
 from preset_runs import METHODS
 from research import python
 from torch._dynamo.backends.common import aot_autograd
+from torch._inductor import config as inductor
 
 import lapo
 from common import evaluation, pictures
 from common.cli import read_json
-from common.run import Run, read_metrics
+from common.compiling import compile_loss
+from common.run import read_metrics
 from common.tasks import TASKS
 
 pytestmark = pytest.mark.slow
@@ -94,18 +95,33 @@ def test_in_tests_a_failure_is_an_error(data_dir, monkeypatch):
         preset_runs.run("lapo", "quick", "push", f"--compile --data-dir {data_dir}")
 
 
+@pytest.mark.parametrize("when", ["compiling", "running"])
 @pytest.mark.parametrize("half", ["fw_compiler", "bw_compiler"])
-def test_after_a_failure_the_run_warns_once_and_trains_eagerly(half, data_dir, monkeypatch):
-    def fail(graph, inputs):
-        raise RuntimeError("no C compiler\nand a long report")
+def test_after_a_failure_the_run_warns_once_and_trains_eagerly(half, when, data_dir, monkeypatch):
+    def fail(*_):
+        raise AssertionError("no C compiler\nand a long report")
 
-    compilers = {"fw_compiler": lambda graph, inputs: make_boxed_func(graph)} | {half: fail}
+    compilers = dict.fromkeys(["fw_compiler", "bw_compiler"], lambda graph, inputs: make_boxed_func(graph))
+    compilers[half] = fail if when == "compiling" else lambda graph, inputs: make_boxed_func(fail)
     compile_with(aot_autograd(**compilers), monkeypatch)
     with pytest.warns(UserWarning, match=r"as with --no-compile \(no C compiler\)$") as warnings:
-        preset_runs.run("lapo", "laptop", "push", f"--compile --data-dir {data_dir}")
+        preset_runs.run("lapo", "quick", "push", f"--compile --data-dir {data_dir}")
     assert sum("torch.compile failed" in str(each.message) for each in warnings) == 1
-    preset_runs.run("lapo", "laptop", "push", f"--data-dir {data_dir} --runs-dir eager")
+    preset_runs.run("lapo", "quick", "push", f"--data-dir {data_dir} --runs-dir eager")
     assert losses() == losses("eager")
+
+
+def test_trying_the_backward_pass_adds_nothing_to_the_gradients(monkeypatch):
+    settings = []
+
+    def backend(graph, inputs):
+        settings.append(inductor.triton.mix_order_reduction)
+        return graph
+
+    compile_with(backend, monkeypatch)
+    weight = torch.tensor([3.0], requires_grad=True)
+    compile_loss(lambda: {"loss": weight.square().sum()})()["loss"].backward()
+    assert weight.grad.item() == 6 and settings == [False]
 
 
 def test_the_readmes_command_with_the_real_compiler():
@@ -133,5 +149,5 @@ def test_bfloat16_on_a_cpu_gives_the_eager_gradients():
             loss = function(features).float().square().mean()
         return torch.cat([each.flatten() for each in torch.autograd.grad(loss, list(network.parameters()))])
 
-    eager, compiled = gradient(network), gradient(Run.compile(SimpleNamespace(can_compile=True), network))
+    eager, compiled = gradient(network), gradient(compile_loss(network))
     assert (compiled - eager).norm() < 0.1 * eager.norm()

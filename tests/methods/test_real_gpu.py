@@ -1,5 +1,7 @@
 """What only a real GPU shows: its compiler, its bfloat16, resuming on it, and runs that move to and from a CPU."""
 
+import json
+
 import numpy as np
 import planted
 import pytest
@@ -13,6 +15,9 @@ from common.preflight import loads
 from common.run import read_metrics
 
 pytestmark = pytest.mark.gpu
+
+# Two bfloat16 kernels differ by 0.5% in stage 1. The policy's targets come from its weights, and differ by 16%.
+TOLERANCES = {"lam": 0.03, "policy": 0.5, "decoder-100": 0.1}
 
 # Each of these programs runs masklam.py with the words after it.
 PLAIN = "import runpy, sys; sys.argv = sys.argv[1:]; runpy.run_path(sys.argv[0], run_name='__main__')"
@@ -49,6 +54,12 @@ def losses(run):
     return {(line["stage"], line["step"]): line["loss"] for line in read_metrics(run) if "loss" in line}
 
 
+def assert_similar(losses, others):
+    assert losses.keys() == others.keys()
+    for (stage, step), loss in losses.items():
+        assert loss == pytest.approx(others[stage, step], rel=TOLERANCES[stage]), (stage, step)
+
+
 @pytest.fixture(scope="module")
 def eager(workspace):
     run = train(workspace, "eager")
@@ -58,17 +69,25 @@ def eager(workspace):
 
 
 def test_compiled_training_agrees_with_eager(workspace, eager):
-    assert losses(train(workspace, "compiled", "--compile --device cuda")) == pytest.approx(losses(eager), rel=0.1)
+    assert_similar(losses(train(workspace, "compiled", "--compile --device cuda")), losses(eager))
+
+
+@pytest.mark.parametrize("case", ["masklam:lam", "masklam:policy", "laom_labels:lam"])
+def test_compiled_gradients_at_the_papers_width_are_as_exact_as_eager_ones(case):
+    errors = json.loads(real_gpu.python("-m", "gradient_errors", *case.split(":")).stdout.splitlines()[-1])
+    assert len(errors) > 20
+    assert not {name: each for name, each in errors.items() if not each["compiled"] < 0.02 + 2 * each["eager"]}
 
 
 def test_bfloat16_agrees_with_float32(workspace, eager):
     exact = losses(train(workspace, "float32", program=IN_FLOAT32))
-    assert exact != losses(eager) and exact == pytest.approx(losses(eager), rel=0.1)
+    assert exact != losses(eager)
+    assert_similar(exact, losses(eager))
 
 
 def test_a_killed_run_resumes(workspace, eager):
     assert torch.load(train(workspace, "killed", program=KILLED, check=False) / "lam.pt", "cpu")["step"] == 10
-    assert losses(train(workspace, "killed")) == pytest.approx(losses(eager), rel=0.1)
+    assert_similar(losses(train(workspace, "killed")), losses(eager))
 
 
 @pytest.mark.parametrize("trained_on", ["cuda", "cpu"])
@@ -83,7 +102,7 @@ def test_a_run_gives_the_same_on_the_other_device(trained_on, workspace, eager):
 
 
 def test_egl_names_the_gpu_that_trains():
+    if not (loads("libEGL.so.1") and loads("libEGL_nvidia.so.0")):
+        pytest.skip("EGL or the driver's library for it is not installed")
     numbers = real_gpu.python("-c", "from common.sim.egl_device import cuda_numbers; print(*cuda_numbers())").stdout
-    if not loads("libEGL_nvidia.so.0"):
-        pytest.skip("the driver's EGL library is not installed")
     assert "0" in numbers.split()
