@@ -32,6 +32,7 @@ from lamtools.experiments.experiments import (
     Experiment,
     laptop_experiments,
     paper_experiments,
+    starter_experiments,
 )
 from lamtools.experiments.flags import by_field, flag_value, words_of
 from lamtools.experiments.jobs import check_gpus, job_limits, run_plan
@@ -41,7 +42,7 @@ from lamtools.experiments.slurm import submit_plan
 
 Name = (
     Literal["main-table", "clean", "label-budget", "latent-dim", "occlusion", "mask-dilation", "ablations", "all"]
-    | Literal["defaults", "suites", "paper-nmse", "claims", "benchmark", "grid"]
+    | Literal["defaults", "suites", "paper-nmse", "claims", "benchmark", "grid", "narrow"]
 )
 
 
@@ -50,7 +51,7 @@ class Args:
     experiments: tyro.conf.Positional[list[Name]]
     """the paper's, which `all` stands for (with --laptop, but for label-budget); or with --laptop ours: defaults (our
     main table), suites (all fourteen tasks), paper-nmse (the NMSE on the paper's episodes), claims (the paper's,
-    tested), benchmark (both probes) and grid (its tuning)"""
+    tested), benchmark (both probes) and grid (its tuning); or narrow (the scripts' own networks at width 1)"""
     env: list[str] = field(default_factory=list)
     """tasks; none: those of the experiment"""
     methods: list[str] = field(default_factory=list)
@@ -100,6 +101,9 @@ def chosen_experiments(args: Args) -> dict[str, Experiment]:
     names = {*args.experiments, *(all_names if "all" in args.experiments else ())} - {"all"}
     if not names:
         raise UserError(f"name an experiment first: {', '.join(laptop_experiments())} or all")
+    if (own := names & starter_experiments().keys()) and args.preset != "paper":
+        raise UserError(f"{min(own)} trains the scripts' own networks; leave out --{args.preset}")
+    table |= starter_experiments()
     if ours := names - table.keys():
         raise UserError(f"{min(ours)} is defined for the laptop recipe; add --laptop")
     chosen = {name: experiment for name, experiment in table.items() if name in names}
@@ -120,7 +124,7 @@ def make_plan(args: Args, further: list[str]) -> Plan:
     if "seed" in flags:
         raise UserError("--seed would give all runs the same seed; --seeds N runs the seeds 1 to N")
     if setup.is_plain and args.backgrounds not in (None, setup.backgrounds):
-        raise UserError(f"--backgrounds {args.backgrounds}: this experiment has the scripts' own synthetic backgrounds")
+        raise UserError(f"--backgrounds {args.backgrounds}: this experiment has its preset's, {setup.backgrounds}")
     flags["backgrounds"] = ["--backgrounds", args.backgrounds or setup.backgrounds]
     source = flag_value(flags, "mask_source")
     runs = [run for each in experiments for run in runs_of(each, args.env, args.methods, args.seeds, source)]

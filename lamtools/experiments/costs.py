@@ -7,6 +7,7 @@ from pathlib import Path
 
 from common.advice import dataset_gigabytes, duration
 from common.cli import UserError
+from lamtools.experiments import narrow
 from lamtools.experiments.experiments import LABELS
 from lamtools.experiments.flags import CONTROLS, by_field, flag_value
 from lamtools.experiments.paper import NUMBERS, suite_of
@@ -15,6 +16,7 @@ from lamtools.experiments.rows import SCRIPTS
 
 # SAM's work on one render, in frames with one box. Meta-World's four boxes take three times as long as one.
 TRACKED_FRAMES = {"paper": {"dcs": 10e6, "dmw": 3 * 1.1e6}, "laptop": {"dcs": 60e3, "dmw": 3 * 22.4e3}}
+TRACKED_FRAMES["starter"] = {"dcs": 500e3, "dmw": 3 * 165e3}
 TRACKED_FRAMES["quick"] = {"dcs": 18e3, "dmw": 3 * 7.5e3}
 TRACKING_SECONDS = 19  # for a frame on one core
 # The minutes of --laptop on one core of a 2 GHz Xeon. --quick is counted as stage 1 of --laptop.
@@ -27,12 +29,15 @@ IDM_MINUTES = 3  # the supervised IDM learns anew from each budget
 LAPTOP_GIGABYTES = {"dcs": 0.8, "dmw": 1.3}  # for each render
 PRESET_GIGABYTES = 1.6  # of the largest dataset that a script makes for --laptop, with its masks
 LABELS_GIGABYTES = 3.7  # of a Control Suite dataset of label-budget
+STARTER_GIGABYTES = {"dcs": 6.7, "dmw": 9.1}  # with the masks
 LABELS_FACTOR = 2  # on the minutes of that experiment's datasets and runs
 
 
 def gigabytes(plan: Plan, folder: Path) -> float:
     """The disk that a dataset of the plan still needs."""
-    if plan.setup is LABELS and suite_of(folder.name) == "dcs":
+    if plan.preset == "starter":
+        size = STARTER_GIGABYTES[suite_of(folder.name)]
+    elif plan.setup is LABELS and suite_of(folder.name) == "dcs":
         size = LABELS_GIGABYTES
     elif plan.setup.is_plain or plan.setup is LABELS:
         size = PRESET_GIGABYTES
@@ -74,6 +79,10 @@ def core_minutes(run: Run, preset: str) -> float:
         return USUAL_STAGE_1_MINUTES
     has_policy = flag_value(run.flags, "stages") != "lam" and run.script != CONTROLS
     budgets = has_policy * max(1, len(run.flags.get("num_labels", [])) - 1)
+    if preset == "starter":
+        if run.script.startswith("baselines."):
+            return budgets * narrow.CORE_MINUTES["policy"]
+        return narrow.CORE_MINUTES["lam"] + has_policy * narrow.CORE_MINUTES["policy"]
     policy = POLICY_MINUTES[suite_of(run.env)] + IDM_MINUTES * (run.script == "baselines.idm")
     return STAGE_1_MINUTES.get(run.script, USUAL_STAGE_1_MINUTES) + budgets * policy
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from common.cli import UserError
-from lamtools.experiments import benchmark, claims, label_budget
+from lamtools.experiments import benchmark, claims, label_budget, narrow
 from lamtools.experiments.paper import DCS, DMW, suite_of
 
 UNMASKED = "MaskLAM --no-loss-mask --no-mask-channel"
@@ -46,6 +46,7 @@ class Setup:
     has_probes: bool = False  # whether evaluate.py --probes follows each run
     backgrounds: str = "davis"
     is_plain: bool = False  # whether its datasets and masks are those that the scripts make for themselves
+    as_authors: bool = False  # whether evaluate.py --as-authors follows each policy
 
 
 @dataclass(frozen=True)
@@ -66,6 +67,7 @@ PROBED = replace(PRESETS, record="paper_nmse", has_probes=True)
 LABELS = Setup(label_budget.dataset_flags, "labels", "SAM-distilled", "label_budget", backgrounds="synthetic")
 BENCHMARK = Setup(lambda env: DAVIS_DATA[suite_of(env)], "benchmark", "SAM-distilled", "benchmark", has_probes=True)
 GRID = Setup(lambda env: f"{DAVIS_DATA[suite_of(env)]} --seed 7 {GRID_DATA.get(env, '')}", "grid", "GT", "grid", True)
+STARTER = Setup(lambda env: "--starter", "", "SAM-distilled", "narrow", is_plain=True, as_authors=True)
 # A dataset cannot get a render later, so the tasks of `clean` always have both.
 OVERNIGHT = Setup(lambda env: DAVIS_DATA[suite_of(env)] + " --renders both" * (env in CLEAN_TASKS), "overnight")
 
@@ -113,6 +115,15 @@ def paper_experiments(quick: bool) -> dict[str, Experiment]:
     }
     setup = Setup(lambda env: "--quick" * quick)
     return {name: replace(experiment, setup=setup) for name, experiment in table.items()}
+
+
+def starter_experiments() -> dict[str, Experiment]:
+    """Ours with the scripts' own networks, which take no preset."""
+    return {
+        "narrow": Experiment(
+            ["cheetah-run"], narrow.ROWS, narrow.runs_of, lambda env: 2, STARTER, repeats=narrow.repeats_of
+        )
+    }
 
 
 def laptop_experiments() -> dict[str, Experiment]:

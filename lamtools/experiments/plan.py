@@ -18,7 +18,7 @@ from common.installation import ROOT, python_command
 from common.missing_data import is_custom_dataset, preset_of, resolve_data_dir
 from common.tasks import TASKS, get_task, is_meta_world
 from lamtools.experiments import benchmark
-from lamtools.experiments.experiments import ALIASES, OVERNIGHT, Experiment, Setup
+from lamtools.experiments.experiments import ALIASES, OVERNIGHT, STARTER, Experiment, Setup
 from lamtools.experiments.flags import CONTROLS, Flags, by_field, declared, distribute, flag_value, words_of
 from lamtools.experiments.jobs import Step
 from lamtools.experiments.rows import SCRIPTS
@@ -112,7 +112,8 @@ class Plan:
     def __init__(
         self, runs: list[Run], setup: Setup, preset: str, data_dir: Path | None, runs_dir: Path, further: Flags
     ) -> None:
-        self.setup, self.preset, self.runs_dir = setup, preset, runs_dir
+        self.setup, self.runs_dir = setup, runs_dir
+        self.preset = "starter" if setup is STARTER else preset  # of the datasets
         self.data_dir = data_dir or (DATA_DIR / setup.folder if setup.folder else None)
         further = {field: words for field, words in further.items() if field != "mask_source"}
         backgrounds = further.pop("backgrounds")
@@ -232,18 +233,25 @@ class Plan:
         return source, needs
 
     def run_command(self, run: Run, folder: Path, source: str) -> str:
-        """A run's command, which is followed by that of its probes if the setup has them and they are missing."""
+        """A run's command, which is followed by that of the setup's evaluation if the run lacks it."""
         masks = [] if run.masks == "GT" else ["--mask-source", source]
         command = self.command(run.script, folder, "--seed", str(run.seed), *masks, *words_of(run.flags))
-        if not self.setup.has_probes or run.script == CONTROLS:
-            return command
         name = Path(run.script).stem if run.script.endswith(".py") else run.script.rpartition(".")[2]
         run_dir = self.runs_dir / name / run.env / flag_value(run.flags, "variant") / f"seed{run.seed}"
-        probes = map(read_json, run_dir.glob("evaluations/probes_branches=2000_*.json"))
-        if any(not re.search("--branch-masks|--paper-episodes", each["command"]) for each in probes):
+        if not (evaluation := self.missing_evaluation(run, run_dir)):
             return command
         places = [*run.flags.get("device", []), *run.flags.get("clips_dir", []), "--data-dir", str(folder.parent)]
-        return f"{command} && {python_command('evaluate.py', str(run_dir), '--probes', *places)}"
+        return f"{command} && {python_command('evaluate.py', str(run_dir), evaluation, *places)}"
+
+    def missing_evaluation(self, run: Run, run_dir: Path) -> str | None:
+        """The flag of evaluate.py that the setup asks for, unless the run has that evaluation."""
+        if self.setup.has_probes and run.script != CONTROLS:
+            probes = map(read_json, run_dir.glob("evaluations/probes_branches=2000_*.json"))
+            if all(re.search("--branch-masks|--paper-episodes", each["command"]) for each in probes):
+                return "--probes"
+        if self.setup.as_authors and run.reach()[0] and not any(run_dir.glob("evaluations/*rollout-clips=train*.json")):
+            return "--as-authors"
+        return None
 
     def commands(self) -> list[str]:
         """All commands, in an order in which they can run."""
