@@ -63,6 +63,9 @@ def parse_command(
             print(f"{folder} is not the dataset of --{dataset}, so this takes --data-dir {own}", flush=True)
             words = [*words, "--data-dir", str(own)]
 
+    if device == "cpu" and getattr(flags, "compile", False) and "compile" not in given:
+        words = [*words, "--no-compile"]  # the default is for a GPU, and makes a CPU slower
+
     options = {name: name == preset for name in DATA_PRESETS} | {"argv": words}
     default = defaults(env, **{name: value for name, value in options.items() if name in parameters})
     if wants_help and isinstance(default, StageFlags):
