@@ -215,7 +215,7 @@ def test_given_folders_are_used_even_if_they_are_the_usual_ones():
         ("ablations --methods LAPO", "needs --no-loss-mask, which lapo.py does not have"),
         ("defaults", "add --laptop"),
         ("paper-nmse --laptop --methods BC", "no latent actions"),
-        ("defaults --laptop --backgrounds davis", "own synthetic backgrounds"),
+        ("defaults --laptop --backgrounds davis", "has its preset.s, synthetic"),
         ("defaults benchmark --laptop", "different datasets"),
         ("claims --laptop --env reach", "tested on cheetah-run and push"),
         ("grid --laptop --methods DINOv2", "has no grid"),
