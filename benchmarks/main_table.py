@@ -1,4 +1,4 @@
-"""Prints the tables of the README and docs/results.md from our records. benchmarks.collect adds runs to them.
+"""Prints the tables of the README and docs/results.md from our records, and writes the others to a page beside them.
 
 python -m benchmarks.main_table --figures docs
 """
@@ -26,6 +26,12 @@ MAIN_ROWS = ["LAPO", "LAOM-Labels=LAOM-Labels (20,000 labels in stage 1)", "LAOF
 MAIN_ROWS += [UNMASKED_TITLE, "BC=behavior cloning", "IDM=supervised IDM"]
 BENCHMARK_ROWS = ["silhouettes", "mask-motion", "DINOv2", "LAPO", "LAOM-Labels", "LAOF", "LAPO-Slots", "MaskLAM"]
 BENCHMARK_ROWS += ["LAPO-part-motion", "MaskLAM-part-motion"]
+PAGE = RESULTS / "tables.md"
+INTRODUCTION = (
+    "`python -m benchmarks.main_table` writes this page from the records beside it. "
+    "[The results](../../../docs/results.md) give each table's setup and findings. "
+    "Each ± spans a 95% interval over three seeds, and the paper's value is in parentheses."
+)
 
 
 @dataclass
@@ -47,25 +53,38 @@ def label_scores() -> pd.DataFrame:
     return label_budget.scores(runs.assign(label=runs.method.map(LABEL_NAMES)))
 
 
-def manual_tables() -> dict[str, pd.DataFrame]:
-    """The tables by their titles."""
+def by_task(runs: pd.DataFrame, metric: str, with_paper: bool = True) -> pd.DataFrame:
+    return tables.pivot(tables.values_of(runs, [metric]), ["label"], ["task"], with_paper=with_paper)
+
+
+def task_rows(of_suites: bool) -> pd.DataFrame:
+    """The rows of the table of all tasks that are a suite's mean, or the others."""
+    table = suites_table(preset_runs(DCS + DMW, SUITE_ROWS))
+    return table[table.iloc[:, 0].isin(DCS + DMW) != of_suites]
+
+
+def manual_tables() -> dict[str, list[pd.DataFrame]]:
+    """The tables that stand in the manual, by their page."""
+    return {
+        "README.md": [by_task(preset_runs(MAIN_TASKS, ["LAPO", "MaskLAM"]), "score")],
+        "docs/results.md": [by_task(preset_runs(MAIN_TASKS, MAIN_ROWS), "score"), task_rows(of_suites=True)],
+    }
+
+
+def further_tables() -> dict[str, pd.DataFrame]:
+    """The tables of the generated page, by their titles."""
     main, probed = preset_runs(MAIN_TASKS, MAIN_ROWS), benchmark_runs()
-    headline = tables.values_of(preset_runs(MAIN_TASKS, ["LAPO", "MaskLAM"]), ["score"])
-    all_tables = {"README": tables.pivot(headline, ["label"], ["task"])}
-    all_tables["All tasks"] = suites_table(preset_runs(DCS + DMW, SUITE_ROWS))
-    for metric in ("score", "nmse", "action_nmse"):
-        values = tables.values_of(main, [metric])
-        all_tables[f"Main table: {tables.METRICS[metric][0]}"] = tables.pivot(values, ["label"], ["task"])
-    values = tables.values_of(name_rows([], recorded(PROBED, DCS))[0], ["nmse_paper_episodes"], with_means=True)
-    all_tables["NMSE on the paper's episodes"] = tables.pivot(values, ["label"], ["task"])
-    all_tables["Score against labels"] = tables.pivot(label_scores(), ["label", "x"], ["task"])
-    all_tables["Claims"] = claims.verdicts(name_rows([], read_record(RESULTS / "claims.jsonl"))[0], claims.TASKS)
-    for metric in ("nmse", "counterfactual_k4"):
-        values = tables.values_of(probed, [metric])
-        all_tables[f"Benchmark: {tables.METRICS[metric][0]}"] = tables.pivot(
-            values, ["label"], ["task"], with_paper=False
-        )
-    return all_tables
+    on_papers = tables.values_of(name_rows([], recorded(PROBED, DCS))[0], ["nmse_paper_episodes"], with_means=True)
+    return {
+        "NMSE": by_task(main, "nmse"),
+        "Error of the decoded actions": by_task(main, "action_nmse"),
+        "Single tasks": task_rows(of_suites=False),
+        "Score against labels": tables.pivot(label_scores(), ["label", "x"], ["task"]),
+        "NMSE on the paper's episodes": tables.pivot(on_papers, ["label"], ["task"]),
+        "Claims": claims.verdicts(name_rows([], read_record(RESULTS / "claims.jsonl"))[0], claims.TASKS),
+        "Benchmark: linear probe": by_task(probed, "nmse", with_paper=False),
+        "Benchmark: counterfactual probe": by_task(probed, "counterfactual_k4", with_paper=False),
+    }
 
 
 def markdown(table: pd.DataFrame) -> str:
@@ -75,9 +94,15 @@ def markdown(table: pd.DataFrame) -> str:
     return "\n".join([header, "|---" * len(cells.columns) + "|", *rows])
 
 
+def page() -> str:
+    sections = (f"## {title}\n\n{markdown(table)}" for title, table in further_tables().items())
+    return "\n\n".join(["# Tables", INTRODUCTION, *sections]) + "\n"
+
+
 def main(args: Args) -> None:
-    for title, table in manual_tables().items():
-        print(f"{title}\n\n{markdown(table)}\n")
+    for path, shown in manual_tables().items():
+        print(path, *map(markdown, shown), sep="\n\n", end="\n\n")
+    PAGE.write_text(page(), encoding="utf-8")
     if args.figures:
         main_values = tables.values_of(preset_runs(MAIN_TASKS, MAIN_ROWS), ["score", "nmse"])
         pictures.save(plots.bars(main_values), args.figures / "main-table.png")

@@ -1,4 +1,4 @@
-"""Converts the datasets, masks and finished runs of commits 9e298c7 and 89433e0; see docs/upgrading.md.
+"""Converts the datasets, masks and finished runs of commits 9e298c7 and 89433e0; see README.md beside this file.
 
 Their shards hold today's arrays, with the settings of a split (its "plan") in HDF5 attributes instead of meta.json.
 Their runs hold today's networks and metrics under other names. The source is only read.

@@ -69,10 +69,9 @@ def test_the_planned_runs_decide_every_claim(env, tmp_path, monkeypatch, capsys)
 
 
 def test_the_manual_has_the_tables_of_our_records():
-    results, readme = ((ROOT / page).read_text() for page in ("docs/results.md", "README.md"))
-    tables = main_table.manual_tables()
-    assert main_table.markdown(tables.pop("README")) in readme
-    assert [title for title, table in tables.items() if main_table.markdown(table) not in results] == []
+    for page, shown in main_table.manual_tables().items():
+        assert all(main_table.markdown(table) in (ROOT / page).read_text() for table in shown), page
+    assert main_table.PAGE.read_text() == main_table.page()
 
 
 def test_the_readme_has_the_recorded_returns_of_the_quick_start():

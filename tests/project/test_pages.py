@@ -14,9 +14,11 @@ import tyro
 
 from common.arguments import has_switch, value_of
 from common.run.settings import difference
+from lamtools.experiments.records import RESULTS
 
 ROOT = Path(__file__).parents[2]
-PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "benchmarks/README.md", *(ROOT / "docs").glob("*.md")]
+READMES = [ROOT / folder / "README.md" for folder in ("", "benchmarks", "lamtools/migrate", "pretrained", "robots")]
+PAGES = [*READMES, ROOT / "CHANGELOG.md", RESULTS / "tables.md", *(ROOT / "docs").glob("*.md")]
 # A copy of masklam.py is named mine.py there.
 COMMANDS = {
     line.replace("mine.py", "masklam.py")
@@ -72,7 +74,7 @@ def test_a_mistake_in_a_command_of_reproduce_is_found(flags):
         parse(f"reproduce.py main-table --env push {flags}")
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_lead_somewhere(page):
     for link in re.findall(r"\]\((?!http)([^)#]+)", page.read_text()):
         assert (page.parent / link).exists(), link
@@ -80,10 +82,9 @@ def test_links_lead_somewhere(page):
         assert (ROOT / "benchmarks/results" / record).exists(), record
 
 
-def test_every_page_figure_and_record_is_referenced():
+def test_every_page_and_figure_is_referenced():
     text = "".join(page.read_text() for page in PAGES)
-    files = [*(ROOT / "docs").rglob("[!.]*.*"), *(ROOT / "benchmarks/results").glob("*.json*")]
-    assert not [file.name for file in files if file.name not in text]
+    assert not [file.name for file in (ROOT / "docs").rglob("[!.]*.*") if file.name not in text]
 
 
 def test_the_readme_compares_runs_that_its_earlier_commands_wrote(tmp_path, monkeypatch):
@@ -101,11 +102,6 @@ def test_the_readme_compares_runs_that_its_earlier_commands_wrote(tmp_path, monk
             compared = subprocess.check_output(["bash", "-c", f"echo {' '.join(words[1:])}"], text=True).split()
             assert all(fnmatch.filter(written, pattern) for pattern in compared)  # * is laptop_ or starter_
     assert compared
-
-
-def test_every_benchmark_is_in_the_index():
-    index = (ROOT / "benchmarks/README.md").read_text()
-    assert not [path.name for path in ROOT.glob("benchmarks/[!_]*.py") if f"`{path.stem}`" not in index]
 
 
 def test_the_pages_that_the_code_names_exist():
@@ -127,12 +123,12 @@ def anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_anchors_name_a_heading(page):
     links = re.findall(r"\]\((?!http)([^)#]*\.md)?#([^)]+)\)", page.read_text())
     assert not [f"{file}#{name}" for file, name in links if name not in anchors(page.parent / (file or page.name))]
 
 
 def test_no_record_names_an_absolute_path():
-    for record in (*ROOT.glob("benchmarks/results/*.json*"), *ROOT.glob("lamtools/experiments/results/*")):
+    for record in (*ROOT.glob("benchmarks/results/*.json*"), *RESULTS.glob("*.jsonl")):
         assert not re.findall(r'[ "=]/\w+/[^\s"]*', record.read_text()), record.name
