@@ -7,10 +7,10 @@ import re
 ABLATIONS = ["MaskLAM --no-loss-mask", "MaskLAM --no-mask-channel"]  # these end after stage 1
 ROWS = ["MaskLAM", "LAPO", "BC", *ABLATIONS]
 COMMON = "--no-laptop --cpu-bfloat16 --batch-size 128"  # only a processor with native bfloat16 takes it
-STAGE_1 = "--idm-scale 1 --fdm-scale 1 --lam-updates 8000 --lam-lr 0.001"
-POLICY = "--policy-scale 1 --policy-updates 30000 --policy-lr 0.001 --num-labels 4000 128000"
+STAGE_1 = "--idm-scale 1 --fdm-scale 1 --lam-updates 4000 --lam-lr 0.001"
+POLICY = "--policy-scale 1 --policy-updates 12000 --policy-lr 0.001 --num-labels 4000 128000"
 # The minutes of a stage on one core of a 2 GHz EPYC, in float32. Behavior cloning trains a policy for each budget.
-CORE_MINUTES = {"lam": 700, "policy": 520}
+CORE_MINUTES = {"lam": 350, "policy": 210}
 
 
 def has_stage_1(row: str) -> bool:
