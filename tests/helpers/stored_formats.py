@@ -14,7 +14,7 @@ from checkout import ROOT
 from common import arguments
 
 LEGACY = ("89433e0", "9e298c7")  # these need `import_data.py legacy`
-FORMATS = ("b38537d", "a532457", "6f4c371", "83420d9", "a304826", "49c9b9c", "09d9169", "1b134ac")
+FORMATS = ("b38537d", "a532457", "6f4c371", "83420d9", "a304826", "49c9b9c", "09d9169", "1b134ac", "db17e84")
 MARKER = Path("a-saved-script-was-executed")
 
 

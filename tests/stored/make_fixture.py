@@ -23,7 +23,7 @@ import numpy as np
 from PIL import Image
 
 LEGACY = ("89433e0", "9e298c7")
-ORDER = (*LEGACY, "b38537d", "a532457", "6f4c371", "83420d9", "a304826", "49c9b9c", "09d9169", "1b134ac")
+ORDER = (*LEGACY, "b38537d", "a532457", "6f4c371", "83420d9", "a304826", "49c9b9c", "09d9169", "1b134ac", "db17e84")
 SIZE = 16
 DATASET = f"make_dataset --quick --image-size {SIZE} --episode-length 6 --train-transitions 18 --test-transitions 12"
 SHORT = "--data-dir data --device cpu --no-compile --eval-episodes 1 --eval-steps 6 --log-every 1 --policy-updates 2"
@@ -39,6 +39,15 @@ METHODS = {
 }
 PATTERN = np.random.default_rng(0).integers(-127, 128, 1021) / 64
 UNFINISHED = f"masklam --quick {METHOD} --probe-size 4 --mask-source mine --variant unfinished --checkpoint-minutes 0"
+SCORING = """import sys
+
+from common.data import Dataset
+from trained.scoring import Scorer
+
+scorer = Scorer("own", Dataset("data", "robot", "train"), seed=int(sys.argv[1]), runs_dir="scores", settings={"lr": 1})
+scorer.score_latents(lambda batch: batch["frames"][:, 2:].float().mean((2, 4)).diff(dim=1)[:, 0, ::STRIDE])
+scorer.score_policy(lambda frames: frames.float().mean((1, 2, 3))[:, :2] / 255, num_labels=8)
+"""
 
 LEGACY_METHODS = {
     "lapo": "--decoder-dim 8 --no-distractors",
@@ -207,6 +216,11 @@ def write_runs(since):
     if since("1b134ac"):
         command("export_latents runs/masklam/robot/paper/seed1 --device cpu")
         command("evaluate runs/masklam/robot/paper/seed1/latents/robot --name outside --runs-dir scores")
+    if since("db17e84"):
+        for seed, stride in ((1, 4), (2, 4), (3, 8)):  # the program is edited before its third seed
+            Path("own.py").write_text(SCORING.replace("STRIDE", str(stride)))
+            sys.argv, sys.orig_argv = ["own.py", str(seed)], ["python", "own.py", str(seed)]
+            runpy.run_path("own.py", run_name="__main__")
 
 
 def dataset_arrays():

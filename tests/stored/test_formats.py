@@ -15,6 +15,8 @@ from stored_formats import FORMATS, MARKER, command, expected, unpack
 
 from common.cli import UserError, read_json
 from common.data import Dataset
+from lamtools.experiments.records import read_runs
+from lamtools.experiments.rows import name_rows
 from trained.control import Controller
 from trained.inference import TrainedRun
 
@@ -187,7 +189,7 @@ def test_an_unfinished_run_resumes_with_the_flag_that_its_refusal_names(stored, 
     assert not np.allclose(z, inputs["z"], atol=1e-2)  # which the weights at the checkpoint give
 
 
-@pytest.mark.parametrize("stored", ["1b134ac"], indirect=True)
+@pytest.mark.parametrize("stored", ["1b134ac", "db17e84"], indirect=True)
 def test_the_score_of_an_outside_model_is_read_and_reproduced(stored, tmp_path, capsys):
     (folder,) = shutil.copytree("scores", tmp_path / "scores").glob("outside/robot/*/seed1")
     nmse = read_json(folder / "result.json")["trained"]["nmse"]
@@ -195,6 +197,13 @@ def test_the_score_of_an_outside_model_is_read_and_reproduced(stored, tmp_path, 
     assert f"{nmse:.3f}" in capsys.readouterr().out
     command(f"evaluate runs/masklam/robot/paper/seed1/latents/robot --name outside --runs-dir {tmp_path / 'scores'}")
     assert read_json(folder / "result.json")["trained"]["nmse"] == pytest.approx(nmse, rel=1e-3)
+
+
+@pytest.mark.parametrize("stored", ["db17e84"], indirect=True)
+def test_the_scores_of_an_edited_program_stay_apart(stored):
+    runs, _ = name_rows([line for line in read_runs(Path("scores")) if line["script"] == "own"])
+    assert dict(zip(runs.seed, runs.label)) == {1: "own", 2: "own", 3: "own (code 2)"}
+    assert runs.nmse.gt(0).all() and runs.open_loop.gt(0).all()
 
 
 @pytest.mark.parametrize("stored", ["09d9169"], indirect=True)
