@@ -56,8 +56,8 @@ def validate_args(args: Any) -> None:
             elif isinstance(value, list | tuple):
                 object.__setattr__(args, field.name, type(value)(Path(expand_home(each)) for each in value))
     check_limits(args)
-    if hasattr(args, "check_flags"):  # those that depend on each other
-        args.check_flags()
+    if checks := getattr(args, "recipe_checks", None):
+        checks.check_flags(args)
 
 
 def warn_of_unapplied_preset(args: Any, default: Any) -> None:

@@ -396,7 +396,7 @@ def main(args: Args) -> None:
     source = None
     if args.latents:
         script, run_args, model, size = load_run(args.latents, args.device, args.script)
-        model.to(device, memory_format=torch.channels_last)  # type: ignore[call-overload]
+        torch.nn.utils.convert_conv2d_weight_memory_format(model.to(device), torch.channels_last)
         fields = script.FIELDS
         source = hashlib.sha256((args.latents / "lam.pt").read_bytes()).hexdigest()
         is_rendered = dataset_meta(args.latents)["renders"] != ["video"]

@@ -13,7 +13,7 @@ from __future__ import annotations
 import copy
 import math
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -26,14 +26,14 @@ from common import evaluation
 from common.arguments import validate_args
 from common.cli import UserError
 from common.command import parse_command
-from common.data import Batch, Dataset, normalise, open_split, random_rows, shuffled
+from common.data import Batch, Batches, Dataset, normalise, open_split, random_rows, shuffled
 from common.device import autocast, get_device
 from common.masks import unpack_masks
-from common.networks import initialize, orthogonal_init
+from common.networks import orthogonal_init
 from common.run import Run, seed_update
 from common.run.flags import StageFlags
 from common.tasks import is_meta_world
-from common.training import Probes, Progress
+from common.training import Probes, Progress, stage_settings
 
 
 @dataclass
@@ -79,6 +79,8 @@ class Args(StageFlags):
     decoder_noise: float = 0.5
     """standard deviation of the noise on z while the action decoder trains; z's root mean square is about 1"""
 
+    cpu_bfloat16 = False  # `train` reads it. Without an annotation, it is no flag.
+
 
 # What differs from the defaults above on Distracting Meta-World (DMW), and with --quick.
 DMW: dict[str, Any] = {"policy_epochs": 4}
@@ -86,6 +88,11 @@ QUICK: dict[str, Any] = {"batch_size": 32, "lam_updates": 600, "num_labels": (50
 QUICK |= {"policy_scale": 1, "policy_updates": 1500, "policy_lr": 2e-3}
 QUICK |= {"eval_episodes": 4, "eval_envs": 2, "checkpoint_minutes": 1}
 QUICK_DMW: dict[str, Any] = {"eval_steps": 250}
+
+
+def schedule(args: Args, stage: str, step: int, updates: int) -> float:
+    """Learning rate of update `step` (from 0) of a stage, relative to its peak: cosine annealing."""
+    return 0.5 * (1 + math.cos(math.pi * step / updates))
 
 
 def defaults(env: str, quick: bool) -> Args:
@@ -226,36 +233,28 @@ def decoder_loss(decoder: nn.Module, batch: Batch) -> dict[str, Tensor]:
 
 
 def train(
-    run: Run,
-    args: Args,
-    stage: str,
-    model: nn.Module,
-    loss_fn: Callable[[Batch], dict[str, Tensor]],
-    batches: Callable[..., Iterator[Batch]],
-    probe: Callable[[], dict[str, Any]] = dict,
+    run: Run, args: Args, stage: str, model: nn.Module, loss_fn: Callable, batches: Batches, probe: Callable = dict
 ) -> None:
-    """Trains one stage to its end, from where it was saved last; AdamW with cosine annealing.
+    """Trains a stage from its last checkpoint to its end. Its name selects its flags: decoder-500 has --decoder-lr.
 
-    Args:
-        stage: the word before a hyphen names its arguments: decoder-5000 has --decoder-updates, -lr and -clip.
-        loss_fn: a batch to what is logged, by name; `loss` is minimised.
-        batches: to batches from number `start` on.
-        probe: further numbers to log, which are measured ten times.
+    `loss_fn` maps a batch to the values to log, of which `loss` is minimized. `probe` gives further ones, ten times.
+    `batch["step"]` is the update's number, from 0.
     """
-    word = stage.partition("-")[0]
-    updates, lr, clip = (getattr(args, f"{word}_{name}") for name in ("updates", "lr", "clip"))
-    updates = updates or round(getattr(args, f"{word}_epochs") * run.transitions / args.batch_size)
+    updates, lr, clip, weight_decay = stage_settings(run, args, stage)
     device = next(model.parameters()).device
-    optimizer = torch.optim.AdamW(model.parameters(), lr, weight_decay=args.weight_decay, fused=True)
+    optimizer = torch.optim.AdamW(model.parameters(), lr, weight_decay=weight_decay, fused=True)
     if args.compile:
         loss_fn = run.compile(loss_fn)
 
     model.train()
+    peaks = [group["lr"] for group in optimizer.param_groups]  # before a checkpoint replaces them
     progress = Progress(run, args, stage, model, optimizer, updates, args.batch_size, probe)
     for step, batch in zip(progress.steps, batches(start=progress.start)):
         seed_update(args.seed, step)  # random numbers in a loss follow from the update, also after a kill
-        optimizer.param_groups[0]["lr"] = lr * 0.5 * (1 + math.cos(math.pi * step / updates))
-        with autocast(device):
+        for group, peak in zip(optimizer.param_groups, peaks):
+            group["lr"] = peak * schedule(args, stage, step, updates)
+        batch["step"] = torch.full((), step, device=device)  # a Python number would compile the loss for each value
+        with autocast(device, args.cpu_bfloat16):
             logs = loss_fn(batch)
         optimizer.zero_grad()
         logs["loss"].backward()
@@ -310,7 +309,7 @@ def main(args: Args) -> None:
     if not model.scale:
         raise UserError(f"{train_set.folder}: nothing moves inside the {args.mask_source} masks; are they empty?")
     for network in (policy, decoder, model):
-        initialize(network, orthogonal_init, device)
+        nn.utils.convert_conv2d_weight_memory_format(network.apply(orthogonal_init).to(device), torch.channels_last)
 
     # Stage 1. A linear probe measures how well z holds the true actions, before, during and after it.
     infer, rows = partial(encode, model, args=args), partial(world_model, model, args=args)

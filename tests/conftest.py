@@ -73,16 +73,6 @@ def own_user_cache(tmp_path_factory):
         yield
 
 
-@pytest.fixture(scope="session", autouse=True)
-def as_if_committed():
-    """Stored runs must open with a script that is being edited: that is when their tests matter."""
-    with (
-        mock.patch("common.run.code.has_local_edits", return_value=False),
-        mock.patch("common.run.edits.is_edited", return_value=False),
-    ):
-        yield
-
-
 @pytest.fixture(autouse=True)
 def one_thread():
     torch.set_num_threads(1)  # UMAP leaves OpenMP with a thread for each core, which changes the rounding

@@ -34,6 +34,19 @@ def difference(args: Any, default: Any) -> str:
     return "_".join(parts) or "default"
 
 
+def preset_changes(args: Any, default: Any) -> str:
+    """A line with the values that a run takes from its preset and task, and not from `Args`. Empty if there is none."""
+    words: list[Any] = []
+    for name, value in sorted(vars(args).items()):
+        is_from_preset = getattr(type(args), name, value) != value == getattr(default, name)
+        if is_from_preset and (is_in_label(name, value) or name == "num_labels"):
+            flag = name.replace("_", "-")
+            values = value if isinstance(value, tuple) else [value]
+            words += [f"--{'' if value else 'no-'}{flag}"] if isinstance(value, bool) else [f"--{flag}", *values]
+    preset = next((name for name in PRESETS if getattr(args, name, False)), f"env {args.env}")
+    return " ".join(map(str, [f"--{preset} sets", *words])) if words else ""
+
+
 def fixed_settings(args: Any) -> dict[str, Any]:
     """The arguments that must stay the same throughout a run."""
     return {name: value for name, value in dataclasses.asdict(args).items() if name not in FREE}

@@ -26,6 +26,7 @@ def test_networks_and_training_loop_are_the_methods():
         assert inspect.getsource(getattr(blocks, name)) == inspect.getsource(getattr(masklam, name))
     for name in ("schedule", "train"):
         assert inspect.getsource(getattr(skeleton, name)) == inspect.getsource(getattr(masklam, name))
+        assert inspect.getsource(getattr(linear_lam, name)) == inspect.getsource(getattr(masklam, name))
     for name in ("random_overlay", "random_shift", "StridedEncoder"):
         assert inspect.getsource(getattr(skeleton, name)) == inspect.getsource(getattr(linear_lam, name))
 

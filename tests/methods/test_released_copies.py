@@ -1,21 +1,24 @@
-"""Copies of the scripts of 0.44.1 keep working through the helpers that docs/api.md promises."""
+"""Copies of the scripts of 0.45.2 keep working through the helpers that docs/api.md promises."""
 
+import shutil
 import subprocess
 from pathlib import Path
 
+import numpy as np
 import planted
 import preset_runs
 import pytest
 import torch
 from checkout import ROOT, require_git
+from stored_formats import expected, unpack
 
 from common import evaluation, pictures
-from common.cli import read_json
+from common.cli import UserError, read_json, write_json
 from trained.inference import TrainedRun
 
 pytestmark = pytest.mark.slow
 
-RELEASE = "1b134ac"
+RELEASE = "db17e84"
 CASES = [(script, preset, "") for script in preset_runs.METHODS for preset in ("quick", "laptop")]
 CASES += [("masklam", "laptop", flags) for flags in ("--keypoint-flow", "--part-motion --predict-mask 1")]
 
@@ -36,7 +39,17 @@ def test_a_copy_trains_and_its_run_loads(script, preset, flags, folder, tmp_path
 
     preset_runs.run("mine", preset, "push", f"--variant x {flags}")
     result = read_json(Path("runs/mine/planted/x/seed1/result.json"))
-    assert result["policy-40"]["open_loop"] > 0 and "unused_edits" not in result
+    assert result["policy-40"]["open_loop"] > 0
     run = TrainedRun("runs/mine/planted/x/seed1", device="cpu")  # which compares its outputs with the stored ones
     frames, masks = torch.randint(256, (6, 32, 32, 3)).byte().numpy(), torch.ones(6, 32, 32).bool().numpy()
     assert run.latent_actions(frames, masks).shape == (5, 8) and run.actions(frames).shape == (6, 2)
+
+
+def test_the_run_of_an_older_copy_opens_with_a_new_copy(tmp_path, monkeypatch):
+    monkeypatch.chdir(unpack("1b134ac", tmp_path))
+    run = Path("runs/masklam/cheetah-run/paper/seed1")
+    write_json(run / "result.json", read_json(run / "result.json") | {"script": "mine", "is_copy": True})
+    with pytest.raises(UserError, match=r"mine\.py does not import .*'initialize'"):
+        TrainedRun(run, "cpu", script=shutil.copy(run / "masklam.py", "mine.py"))
+    stored, trained = expected(run), TrainedRun(run, "cpu", script=shutil.copy(ROOT / "masklam.py", "mine.py"))
+    np.testing.assert_allclose(trained.latent_actions(stored["frames"], stored["masks"]), stored["z"], atol=1e-4)

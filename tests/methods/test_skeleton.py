@@ -18,7 +18,6 @@ from research import python
 from tiny_runs import SCRIPTS, TINY
 
 from common.cli import read_json
-from common.run import edits
 
 # What a method may define in its own way. lapo.py's other definitions are the same in all five scripts.
 OWN = {"DMW", "QUICK", "QUICK_DMW", "GPU_GIB", "schedule", "InverseModel", "ForwardModel", "networks"}
@@ -49,22 +48,8 @@ def test_common_part_of_method_scripts(script):
 def test_the_recipe_comes_in_through_one_import(script):
     text = (ROOT / f"{script}.py").read_text()
     assert text.count("laptop_recipe") == 1 and "globals()" not in text
-    users = {name for name, source in definitions(script).items() if re.search(r"\brecipe\.\w|policy_crit", source)}
+    users = {name for name, source in definitions(script).items() if re.search(r"\brecipe\.\w", source)}
     assert users == {"Args", "defaults", "networks", "main"}
-
-
-@pytest.mark.parametrize("script", METHODS)
-def test_args_names_the_inherited_flags_that_its_script_reads(script):
-    flags = importlib.import_module(script).Args
-    inherited = set(re.findall(r"\bargs\.(\w+)", (ROOT / f"{script}.py").read_text())) - flags.__annotations__.keys()
-    assert {word for word in re.findall(r"\w+", flags.__doc__) if hasattr(flags, word)} == inherited
-
-
-@pytest.mark.parametrize("script", METHODS)
-def test_no_part_of_our_scripts_counts_as_an_edit(script):
-    parts = edits.parts_of(ROOT / f"{script}.py")
-    ours = edits.original_of(parts)
-    assert not [part.name for part in parts if part.digest not in ours.get(part.name, "")], "python -m common.run.edits"
 
 
 @pytest.mark.parametrize("script", METHODS)
@@ -73,14 +58,15 @@ def test_plain_args_are_the_papers_settings(script):
     assert module.Args() == module.defaults("cheetah-run", quick=False)
 
 
-@pytest.mark.parametrize("script", METHODS)
-def test_the_manual_lists_every_helper_that_a_script_uses(script):
-    text = (ROOT / f"{script}.py").read_text()
+def test_the_manual_lists_the_helpers_that_the_scripts_use_and_no_others():
+    used = set()
+    for text in ((ROOT / f"{script}.py").read_text() for script in METHODS):
+        for node in ast.walk(ast.parse(text)):
+            if isinstance(node, ast.ImportFrom) and node.module.startswith(("common.", "laptop")):
+                used |= {alias.name for alias in node.names}
+        used |= set(re.findall(r"\b(?:recipe|evaluation|pictures)\.(\w+)[(),]", text))
     section = (ROOT / "docs/api.md").read_text().partition("## The helpers that a script imports")[2]
-    imports = [node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.ImportFrom)]
-    names = {alias.name for node in imports if node.module.startswith(("common.", "laptop")) for alias in node.names}
-    names |= set(re.findall(r"\b(?:recipe|evaluation|pictures)\.(\w+)\(", text))
-    assert "Run" in names and not {name for name in names if f"`{name}`" not in section}
+    assert set(re.findall(r"`(\w+)`", section)) == used
 
 
 # This hides the checkout and an installed package, and runs the scripts in one process.
@@ -107,7 +93,7 @@ def test_each_script_trains_the_same_with_common_alone(folder, tmp_path, monkeyp
     environment = os.environ | {"PYTHONPATH": ""}
     subprocess.run([sys.executable, "-c", ALONE, *commands], cwd=alone, env=environment, check=True)
     refused = subprocess.run([sys.executable, "-c", ALONE, "lapo.py --laptop"], cwd=alone, capture_output=True)
-    assert refused.stderr.decode().startswith("--laptop needs the folder laptop_recipe")
+    assert refused.stderr.decode().startswith("--laptop needs the folders laptop_recipe")
 
     monkeypatch.chdir(tmp_path)
     for name in ("data", "raft.pth"):

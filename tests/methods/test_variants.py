@@ -15,11 +15,11 @@ from research import edit, python
 from safetensors.torch import load_file
 
 from common import evaluation, hub, pictures
-from common.cli import UserError, read_json
+from common.cli import UserError
 from common.installation import SCRIPTS
-from common.networks import initialize, keep_weights, orthogonal_init
+from common.networks import initializing, keep_weights, orthogonal_init
 from common.run import read_metrics
-from laptop_recipe import networks, policy
+from laptop_recipe import networks, policy, signatures
 from trained.control import Controller
 
 PAGE = (ROOT / "docs/variants.md").read_text()
@@ -36,7 +36,7 @@ NETWORKS = "class InverseModel("
 
 @pytest.fixture
 def train(data_dir, tmp_path, monkeypatch):
-    """Trains mine.py, at first a copy of masklam.py. Returns its losses, and the edits that it did not use."""
+    """Trains mine.py, at first a copy of masklam.py. Returns its losses."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(evaluation, "probe", lambda *args, **kwargs: {})
     monkeypatch.setattr(pictures, "frame_rows", lambda *args: None)
@@ -47,8 +47,7 @@ def train(data_dir, tmp_path, monkeypatch):
             shutil.rmtree("runs", ignore_errors=True)
         short = "--stages lam --lam-updates 1 --decoder-updates 1 --policy-updates 1 --batch-size 4 --latent-dim 8"
         python(f"mine.py --env planted --data-dir {data_dir} --variant x {short} {flags}")
-        losses = [line["loss"] for line in read_metrics(RUN)]
-        return losses, read_json(RUN / "result.json").get("unused_edits", [])
+        return [line["loss"] for line in read_metrics(RUN)]
 
     return train
 
@@ -60,10 +59,9 @@ def test_a_variant_of_the_manual_changes_the_loss(title, preset, train, monkeypa
     if title == "Pretrained encoder":
         require_resnet(monkeypatch)
     flags = f"{preset} --stages all --num-labels 50" if title == "Another policy loss" else preset
-    plain, _ = train(flags)
+    plain = train(flags)
     apply_example(title)
-    losses, unused = train(flags)
-    assert losses != pytest.approx(plain, rel=1e-5) and not unused
+    assert train(flags) != pytest.approx(plain, rel=1e-5)
 
 
 def apply_example(title):
@@ -89,12 +87,9 @@ def weights(stage="lam"):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("network", ["resnet", "keep_weights(resnet)"])
-def test_a_pretrained_encoder_keeps_its_weights(network, train, monkeypatch):
+def test_a_pretrained_encoder_keeps_its_weights(train, monkeypatch):
     pretrained = require_resnet(monkeypatch)["layer4.1.conv2.weight"]
     apply_example("Pretrained encoder")
-    edit("mine.py", "import timm", "import timm\nfrom common.networks import keep_weights")
-    edit("mine.py", "Sequential(resnet,", f"Sequential({network},")
     train("--laptop --lam-lr 0")
     assert weights()["idm.0.layer4.1.conv2.weight"].equal(pretrained)
 
@@ -128,12 +123,8 @@ def test_a_loss_that_reads_the_step_compiles_once(train, monkeypatch):
 def test_a_resumed_run_keeps_the_peak_of_each_group(train):
     apply_example("Gaussian bottleneck")
     flags = "--quick --lam-updates 4 --checkpoint-minutes 0"
-    whole, _ = train(flags)
-    with mock.patch("torch.nn.utils.clip_grad_norm_", side_effect=[0.0, 0.0, KeyboardInterrupt]):
-        with pytest.raises(KeyboardInterrupt):
-            train(flags)
-    gc.collect()  # the interrupted run holds the folder's lock
-    assert train(flags, resume=True)[0] == whole
+    whole = train(flags)
+    assert interrupt_and_resume(train, flags) == whole
 
 
 @pytest.mark.parametrize(("preset", "stage"), [("--quick", "decoder-50"), ("--laptop", "policy-50")])
@@ -158,18 +149,38 @@ def test_each_start_of_the_slots_keeps_what_a_constructor_sets(train):
     assert not first["project.1.weight"].equal(second["project.1.weight"])
 
 
-def test_a_network_that_is_built_already_keeps_weights_of_its_own():
-    network = torch.nn.Sequential(*(torch.nn.Linear(8, 8) for _ in range(3)))
-    torch.nn.init.ones_(network[0].weight)
-    keep_weights(network[1])
-    before = [layer.weight.clone() for layer in network]
-    initialize(network, orthogonal_init, torch.device("cpu"))
-    assert [layer.weight.equal(weight) for layer, weight in zip(network, before)] == [True, True, False]
+@pytest.mark.parametrize("init", [orthogonal_init, keep_weights])
+def test_keep_weights_leaves_a_layer_pytorchs_weights(init):
+    torch.manual_seed(0)
+    expected = torch.nn.Linear(8, 8).weight
+    torch.manual_seed(0)
+    with initializing(orthogonal_init), initializing(init):
+        layer = torch.nn.Linear(8, 8)
+    assert layer.weight.equal(expected) == (init is keep_weights)
+    assert layer.apply(orthogonal_init).weight.equal(expected) == (init is keep_weights)
+
+
+@pytest.mark.parametrize(
+    ("layer", "use"),
+    [
+        ("nn.Conv3d(4, 4, 1)", "self.idm(self.added(window.transpose(1, 2)).transpose(1, 2))"),
+        ("nn.Linear(8, 8, dtype=torch.bfloat16)", "self.added(self.idm(window).bfloat16()).float()"),
+    ],
+)
+def test_a_layer_of_another_shape_or_type_trains_and_exports(layer, use, train, data_dir):
+    edit("mine.py", "        self.channels = 4 if", f"        self.added = {layer}\n        self.channels = 4 if")
+    edit("mine.py", "return self.idm(window)", f"return {use}")
+    train("--quick --lam-lr 0")
+    initial = weights()["added.weight"]
+    train("--quick --lam-lr 0.01")
+    assert not weights()["added.weight"].equal(initial)
+    python(f"export_latents.py {RUN} --device cpu")
 
 
 def test_an_assigned_network_trains_with_the_preset(train):
     edit("mine.py", "networks(args).fdm(", "ForwardModel(")
-    assert train("--laptop")[1] == []
+    edit("mine.py", "torch.tanh(self.decoder", "torch.sin(self.decoder")
+    train("--laptop")
     assert "fdm.trunk.0.weight" in torch.load(RUN / "lam.pt")["model"]
 
 
@@ -184,10 +195,9 @@ def test_a_flag_that_an_assigned_idm_would_ignore_is_refused(flag, train):
 @pytest.mark.parametrize("preset", ["--quick", "--laptop", "--laptop --censored-loss"])
 def test_an_edit_of_the_policys_criterion_trains_with_every_preset(preset, train):
     flags = f"{preset} --stages all --num-labels 50"
-    plain, _ = train(flags)
+    plain = train(flags)
     edit("mine.py", "Callable = F.mse_loss", "Callable = F.l1_loss")
-    losses, unused = train(flags)
-    assert losses != pytest.approx(plain, rel=1e-5) and not unused
+    assert train(flags) != pytest.approx(plain, rel=1e-5)
 
 
 @pytest.mark.parametrize("flags", ["--quick", "--laptop", "--laptop --keypoint-flow"])
@@ -196,7 +206,7 @@ def test_a_loss_finds_the_next_frame_at_next_and_k_in_its_batch(flags, train):
     assert window[:, NEXT].equal(model_inputs(batch, args)[:, NEXT])
 """
     edit("mine.py", "    prediction = model", f"{check}    prediction = model")
-    assert train(f"{flags} --batch-size 16")[0]
+    assert train(f"{flags} --batch-size 16")
 
 
 @pytest.mark.parametrize(("flag", "term"), [("--predict-mask 1", "mask_loss"), ("--part-motion", "forecast_loss")])
@@ -205,6 +215,22 @@ def test_an_added_loss_is_logged_and_minimized(flag, term, train):
     train(f"--laptop {flag}")
     [line] = read_metrics(RUN)
     assert line[term] > 0 and line["loss"] == pytest.approx(line["masked"] + line[term], rel=0.02)
+
+
+@pytest.mark.parametrize(
+    ("flag", "call"),
+    [
+        ("--predict-mask 1", "model.predict(window.flip(0), torch.zeros(4, 8))"),
+        ("--part-motion", "model.infer(window)"),
+    ],
+)
+def test_a_call_without_gradients_leaves_an_added_term_alone(flag, call, train):
+    train(f"--laptop {flag}")
+    expected = weights()
+    diagnostic = f"    with torch.no_grad():\n        model.eval()\n        {call}\n        model.train()\n"
+    edit("mine.py", "    z = model.infer(window)", f"{diagnostic}    z = model.infer(window)")
+    train(f"--laptop {flag}")
+    torch.testing.assert_close(weights(), expected, rtol=0, atol=0)
 
 
 def test_a_term_on_a_network_that_the_loss_does_not_call_is_refused(train):
@@ -220,77 +246,108 @@ def test_a_loss_may_log_python_numbers(train):
 
 
 GELU = ("F.relu(self.conv1(", "F.gelu(self.conv1(")
-SWISH = "def swish(x):\n    return x * x.sigmoid()\n\n\nclass ResidualBlock"
-FLAG = "    slope: float = 0.1\n    idm_scale: int"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("names", "changes"),
+    ("name", "old", "new"),
     [
-        ("ForwardModel", [("torch.tanh(self.decoder", "torch.sin(self.decoder")]),
-        ("InverseModel", [("window[:, CURRENT], window[:, LATER]", "window[:, LATER], window[:, CURRENT]")]),
-        ("Encoder", [("nn.Flatten(), nn.ReLU()", "nn.Flatten()")]),
-        ("policy_loss", [("args).mean()}", "args).sum()}")]),
-        ("swish, ResidualBlock", [("class ResidualBlock", SWISH), (GELU[0], "swish(self.conv1(")]),
-        ("policy_loss", [("    idm_scale: int", FLAG), ("args).mean()}", "args).mean() * args.slope}")]),
-        ("ResidualBlock", [GELU, ("import copy", "import copy, json")]),
+        ("idm", "3, slice(-3, None)", "3, [-1, -1, -1]"),
+        ("fdm", "torch.tanh(self.decoder", "torch.sin(self.decoder"),
+        ("policy", "policy=Encoder", "policy=lambda *sizes: nn.Sequential(Encoder(*sizes), nn.Tanh())"),
+        ("policy", "return policy, Action", "return nn.Sequential(policy, nn.Tanh()), Action"),
     ],
 )
-def test_a_run_that_would_use_no_edit_is_refused(names, changes, train):
-    for old, new in changes:
-        edit("mine.py", old, new)
-    ways = "Give --quick, .* paste .* FrameCodes of laptop_recipe/networks.py, WarpModel of .*, HistoryPolicy of"
-    with pytest.raises(UserError, match=rf"^mine.py:\d+: this run would not use your edit of {names}. {ways}"):
-        train("--laptop")
-    assert train("--quick", resume=True)[1] == []
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("name", "old", "new", "flags", "way_on"),
-    [
-        ("the default of lam_lr", "lam_lr: float = 6e-4", "lam_lr: float = 3e-4", "--laptop", "--lam-lr 1e-4"),
-        ("the default of lam_epochs", "epochs: float = 2", "epochs: float = 0.02", "--quick", "--lam-updates None"),
-        ("DMW", '"lam_epochs": 4', '"lam_epochs": 5', "--quick", None),
-        ("masked_error", "target).square()", "target).abs()", "--laptop --no-loss-mask", "--loss-mask"),
-    ],
-)
-def test_an_edit_that_the_flags_leave_out_is_refused(name, old, new, flags, way_on, train):
+def test_the_recipe_does_not_replace_an_edited_network(name, old, new, train):
     edit("mine.py", old, new)
-    advice = way_on.split()[0] if way_on else "an --env of Meta-World"
-    with pytest.raises(UserError, match=rf"would not use your edit of {name}\..*[Gg]ive {advice} "):
-        train(flags)
-    assert not way_on or train(f"{flags} {way_on}")[1] == []
+    with pytest.raises(UserError, match=rf"^mine.py: --laptop would replace your `{name}`.* Give --quick instead, or "):
+        train("--laptop --stages all")
+    assert train("--quick", resume=True)
+
+
+def test_an_edited_policy_is_refused_only_when_its_stage_is_due(train):
+    edit("mine.py", "policy=Encoder", "policy=lambda *sizes: nn.Sequential(Encoder(*sizes), nn.Tanh())")
+    train("--quick --decode-first")
+    with pytest.raises(UserError, match="The recipe's flags would replace your `policy`"):
+        train("--quick --decode-first --stages all --num-labels 50", resume=True)
+
+
+def test_a_stage_that_has_begun_beside_an_edited_network_resumes_and_loads(train):
+    edit("mine.py", "torch.tanh(self.decoder", "torch.sin(self.decoder")
+    with mock.patch.object(signatures.Paper, "matches", return_value=True):  # as 0.45.2 trained it beside another edit
+        train("--laptop")
+    train("--laptop --stages all --num-labels 50", resume=True)
+    assert Controller(RUN)(torch.zeros(32, 32, 3).byte().numpy()).shape == (2,)
 
 
 def test_an_edit_of_our_own_script_is_refused_too(train, monkeypatch):
     monkeypatch.setitem(SCRIPTS, "masklam", Path("mine.py").resolve())
     edit("mine.py", *GELU)
-    with pytest.raises(UserError, match="would not use your edit of ResidualBlock"):
+    with pytest.raises(UserError, match="would replace your `idm`"):
         train("--laptop")
 
 
-def test_an_unused_edit_beside_a_used_one_is_named_at_the_end_and_in_the_row(train, capsys):
-    edit("mine.py", *GELU)
-    apply_example("Soft mask")
-    assert train("--laptop")[1] == ["ResidualBlock"]
-    assert "These results do not use your edit of ResidualBlock" in capsys.readouterr().out.splitlines()[-5:]
-    python(f"make_figures.py --compare {RUN}")
-    assert "does not use the edit of ResidualBlock" in capsys.readouterr().out
+def test_an_unused_function_and_other_names_change_nothing(train):
+    plain = train("--laptop")
+    Path("mine.py").write_text(Path("mine.py").read_text().replace("ResidualBlock", "Block"))
+    edit("mine.py", NETWORKS, f"def debug():\n    pass\n\n\n{NETWORKS}")
+    assert train("--laptop") == plain
 
 
-def test_a_module_that_a_method_makes_and_calls_is_a_used_edit(train):
-    edit("mine.py", NETWORKS, f"class Squash(nn.Tanh):\n    pass\n\n\n{NETWORKS}")
-    edit("mine.py", "return self.idm(window)", "return Squash()(self.idm(window))")
-    assert train("--laptop")[1] == []
+def test_a_run_says_which_defaults_its_preset_has_changed(train, capsys):
+    edit("mine.py", "lam_lr: float = 6e-4", "lam_lr: float = 3e-4")
+    train("--laptop --idm-scale 2")
+    (line,) = (line for line in capsys.readouterr().out.splitlines() if line.startswith("--laptop sets"))
+    assert " --lam-lr 0.003 " in line and " --warp" in line and " --history 8 " in line
+    assert "--idm-scale" not in line and "--seed" not in line
 
 
-def test_comments_and_a_switch_of_ones_own_are_no_unused_edits(train):
-    edit("mine.py", "The FDM maps", "My notes")
-    edit("mine.py", "    idm_scale: int", "    doubled: bool = False  # mine\n    idm_scale: int")
-    edit("mine.py", "z = model.infer(window)", "z = model.infer(2 * window if args.doubled else window)")
-    assert train("--laptop")[1] == []
+SECOND_OPTIMIZER = [
+    ("    model.train()\n", "    other = torch.optim.Adam(model.idm.parameters(), lr)\n    model.train()\n"),
+    ("        optimizer.step()\n", "        optimizer.step()\n        other.step()\n"),
+]
+SCHEDULER = [
+    ("    model.train()\n", "    other = torch.optim.lr_scheduler.StepLR(optimizer, 3)\n    model.train()\n"),
+    ("for group, peak in zip(optimizer.param_groups, peaks)", "for group, peak in []"),
+    SECOND_OPTIMIZER[1],
+]
+OUTER_NETWORK = [
+    ("    optimizer = torch", "    other = nn.PReLU()\n    optimizer = torch"),
+    ("AdamW(model.parameters()", "AdamW([*model.parameters(), *other.parameters()]"),
+    ('logs["loss"].backward()', '(-other(-logs["loss"])).backward()'),
+]
+
+
+def interrupt_and_resume(train, flags):
+    with mock.patch("torch.nn.utils.clip_grad_norm_", side_effect=[0.0, 0.0, KeyboardInterrupt]):
+        with pytest.raises(KeyboardInterrupt):
+            train(flags)
+    gc.collect()  # the interrupted run holds the folder's lock
+    return train(flags, resume=True)
+
+
+@pytest.mark.parametrize(
+    ("kind", "changes"), [("optimizer", SECOND_OPTIMIZER), ("scheduler", SCHEDULER), ("network", OUTER_NETWORK)]
+)
+def test_whatever_trains_is_refused_until_it_is_saved_and_then_resumes(kind, changes, train, capsys):
+    for old, new in changes:
+        edit("mine.py", old, new)
+    flags = "--quick --lam-updates 5 --checkpoint-minutes 0"
+    with pytest.raises(UserError, match=re.escape(f'write Progress(..., extras={{"name": {kind}}})')):
+        train(flags)
+    edit("mine.py", "args.batch_size, probe)", 'args.batch_size, probe, extras={"other": other})')
+    train(flags)
+    whole = torch.load(RUN / "lam.pt")
+    assert "resumes" not in capsys.readouterr().out
+    assert ("extras" in whole) == (kind != "optimizer")  # later stages may use a network
+    interrupt_and_resume(train, flags)
+    assert "lam resumes after update 2 of 5" in capsys.readouterr().out
+    torch.testing.assert_close(weights(), whole["model"], rtol=0, atol=0)
+
+
+def test_an_optimizer_that_is_made_in_each_update_need_not_be_saved(train):
+    inner = "        inner = torch.optim.Adam(model.parameters())\n        inner.step()\n"
+    edit("mine.py", "        optimizer.step()\n", inner)
+    assert len(train("--quick --lam-updates 3")) == 3
 
 
 @pytest.mark.slow
@@ -302,27 +359,17 @@ def test_comments_and_a_switch_of_ones_own_are_no_unused_edits(train):
     ],
 )
 def test_a_pasted_network_trains_and_loads(network, before, old, new, train):
-    plain, _ = train("--laptop --stages all")
+    plain = train("--laptop --stages all")
     name = network.__name__
     pasted = IMPORTS + inspect.getsource(network).replace(old, new)
     edit("mine.py", before, f"{pasted}recipe.{name} = {name}\n{before}")
-    losses, unused = train("--laptop --stages all")
-    assert losses != plain and not unused
+    assert train("--laptop --stages all") != plain
     assert Controller("runs/mine/planted/x/seed1")(torch.zeros(32, 32, 3).byte().numpy()).shape == (2,)
-
-
-def test_a_pasted_network_is_refused_where_it_would_not_train(train):
-    edit("mine.py", NETWORKS, f"{IMPORTS}{inspect.getsource(networks.WarpModel)}\n{NETWORKS}")
-    with pytest.raises(UserError, match="would not use your edit of WarpModel"):
-        train("--laptop")
-    edit("mine.py", NETWORKS, f"recipe.WarpModel = WarpModel\n{NETWORKS}")
-    with pytest.raises(UserError, match="would not use your edit of WarpModel"):
-        train("--quick")
 
 
 def test_the_later_stages_of_the_preset_use_the_copys_parts(train):
     edit("mine.py", "action_dim: int, hidden_dim: int = 256", "action_dim: int, hidden_dim: int = 7")
-    assert train("--laptop --stages all --num-labels 50")[1] == []
+    train("--laptop --stages all --num-labels 50")
     for stage in ("decoder", "policy"):
         *_, weight, _ = torch.load(f"runs/mine/planted/x/seed1/{stage}-50.pt")["model"].values()
         assert weight.shape == (2, 7)

@@ -51,11 +51,13 @@ def imports(path):
 
 
 def test_no_import_runs_upward():
-    """Only the converter of old formats is reached from below: it needs the scripts, and the importer needs it."""
+    """Only the migrations are reached from below: they need the scripts, and importing and loading need them."""
     pairs = ((name, imported) for name, path in SOURCES.items() for imported in imports(path))
     upward = {(name, imported) for name, imported in pairs if level(imported) < level(name)}
     assert {pair for pair in upward if not pair[1].startswith("lamtools.migrate")} == set()
-    assert all(name == "import_data" or name.startswith("lamtools.importers") for name, _ in upward)
+    assert all(
+        name in ("import_data", "trained.loading") or name.startswith("lamtools.importers") for name, _ in upward
+    )
 
 
 def test_nothing_below_a_script_reads_the_command_line():

@@ -1,5 +1,6 @@
 """Neither an edit nor an update yields the old code's numbers as new ones, and finished runs stay readable."""
 
+import importlib
 import os
 import shutil
 import subprocess
@@ -15,11 +16,11 @@ from research import edit, python
 from common import evaluation, pictures
 from common.cli import UserError, read_json, write_json
 from common.installation import METHODS, SCRIPTS
-from common.run import code, edits, read_metrics
-from common.run.code import has_local_edits
-from common.run.edits import is_edited
+from common.run import code, read_metrics
 from lamtools.experiments.records import describe
 from lamtools.experiments.rows import name_rows
+from lamtools.migrate import early_runs
+from lamtools.migrate.early_runs import has_local_edits
 from trained.control import Controller
 from trained.inference import TrainedRun
 
@@ -99,12 +100,12 @@ def test_git_tells_of_local_edits_also_once_they_are_committed(tmp_path, monkeyp
     def git(words):
         subprocess.run(["git", "-c", "user.name=test", "-c", "user.email=test@example.org", *words.split()], check=True)
 
-    monkeypatch.setattr(code, "ROOT", tmp_path)
+    monkeypatch.setattr(early_runs, "ROOT", tmp_path)
     assert not has_local_edits([Path("mine.py")])
     for words in ("init -q", "add mine.py", "commit -qm first", "clone -q . clone"):
         git(words)
     assert not has_local_edits([Path("mine.py")])
-    monkeypatch.setattr(code, "ROOT", tmp_path / "clone")
+    monkeypatch.setattr(early_runs, "ROOT", tmp_path / "clone")
     git("-C clone commit -q --allow-empty -m notes")
     assert not has_local_edits([Path("clone/mine.py")])
     edit("clone/mine.py", *LOSS)
@@ -203,12 +204,12 @@ def test_code_that_gives_other_outputs_is_refused(old, new, name, load):
 def test_a_run_without_outputs_does_not_load_with_an_edited_script_of_ours(monkeypatch):
     python(f"lapo.py {TINY} --stages lam")
     change_result(LAPO, stages={"lam": {"commit": "09d9169"}})
-    monkeypatch.setattr(code, "has_local_edits", lambda paths: ROOT / "lapo.py" in paths)
+    monkeypatch.setattr(early_runs, "has_local_edits", lambda paths: ROOT / "lapo.py" in paths)
     TrainedRun(LAPO, "cpu")
     (LAPO / "outputs.json").unlink()
     with pytest.raises(UserError, match="the project has local edits; name the file"):
         TrainedRun(LAPO, "cpu")
-    monkeypatch.setattr(code, "has_local_edits", lambda paths: False)
+    monkeypatch.setattr(early_runs, "has_local_edits", lambda paths: False)
     TrainedRun(LAPO, "cpu")
     change_result(LAPO, stages={"lam": {"commit": "0123abc"}})
     with pytest.raises(UserError, match="trained at 0123abc, which may have edits; name the file"):
@@ -218,17 +219,61 @@ def test_a_run_without_outputs_does_not_load_with_an_edited_script_of_ours(monke
         TrainedRun(LAPO, "cpu")
 
 
+@pytest.mark.parametrize("name", [*METHODS[:-1], pytest.param(METHODS[-1], marks=pytest.mark.slow)])
+def test_our_scripts_compute_what_they_did_for_early_runs(name):
+    script = importlib.import_module(name)
+    assert early_runs.computes_as_released(name, script), early_runs.signature(script)
+
+
 def test_a_run_without_outputs_does_not_load_with_an_edit_that_git_does_not_show(monkeypatch):
-    assert not any(is_edited(SCRIPTS[name]) for name in METHODS), "run `python -m common.run.edits`"
     python(f"lapo.py {TINY} --stages lam")
     change_result(LAPO, stages={"lam": {"commit": "09d9169"}})
     (LAPO / "outputs.json").unlink()
-    monkeypatch.setattr(edits, "is_edited", is_edited)
-    monkeypatch.setitem(SCRIPTS, "lapo", Path("mine.py").rename("lapo.py"))
+    monkeypatch.setattr(early_runs, "has_local_edits", lambda paths: False)
+    monkeypatch.setitem(SCRIPTS, "lapo", Path("lapo.py"))
+    edit("mine.py", *LOSS)  # a finished run does not use its loss
+    shutil.copy("mine.py", "lapo.py")
     TrainedRun(LAPO, "cpu")
-    edit("lapo.py", "return self.idm(window)", "return self.idm(window).tanh()")
-    with pytest.raises(UserError, match="the project has local edits"):
-        TrainedRun(LAPO, "cpu")
+    for change in (
+        ("return self.idm(window)", "return self.idm(window).tanh()"),
+        ("return self.fdm(window, z)", "return self.fdm(window, -z)"),
+        ('return normalise(batch["frames"]', 'return 2 * normalise(batch["frames"]'),
+        ("nn.ReLU(), nn.Linear(hidden_dim, hidden_dim)", "nn.GELU(), nn.Linear(hidden_dim, hidden_dim)"),
+    ):
+        edit(shutil.copy("mine.py", "lapo.py"), *change)
+        with pytest.raises(UserError, match="the project has local edits"):
+            TrainedRun(LAPO, "cpu")
+
+
+@pytest.mark.parametrize(
+    ("place", "old", "new", "is_change"),
+    [
+        ("project-code/common/data.py", "delete it, and make it again", "make {path.name} again", False),
+        ("project-code/common/data.py", "rewrite it with", "repack it with", False),
+        ("laptop_recipe/cloning.py", "needs at least 2", "needs two samples", False),
+        ("laof.py", "need a power of two", "need {2} ** n pixels", False),
+        ("laof.py", "masked flow", "flow of the agent", True),  # a string of the user's may be a prompt
+        ("project-code/common/data.py", 'mode="bilinear"', 'mode="bicubic"', True),
+        ("project-code/common/data.py", "if item.chunks:", "if not item.chunks:", True),
+        ("project-code/common/device.py", "device.type, torch.bfloat16", "device.type, torch.float16", True),
+        ("project-code/common/compiling.py", '"cpp.simdlen": 1', '"cpp.simdlen": 8', True),
+        ("project-code/common/seeding.py", "[seed, step]", "[step, seed]", True),
+        ("project-code/common/training.py", "STARTER_UPDATES = 10_000", "STARTER_UPDATES = 20_000", True),
+    ],
+)
+def test_the_record_has_what_computes_and_no_messages(place, old, new, is_change):
+    code.save_code(ROOT / "laof.py", Path("run"))
+    edit(Path("run", place), old, new)
+    changed = [ROOT / place.removeprefix("project-code/")] if is_change else []
+    assert code.changed_files(ROOT / "laof.py", Path("run")) == changed
+
+
+def test_a_script_with_another_message_is_not_the_one_that_the_user_has_executed():
+    Path("mine.py").write_text('print(f"a {1}")')
+    code.remember_as_own(Path("mine.py"))
+    assert code.is_own(Path("mine.py"))
+    edit("mine.py", "{1}", "{2}")
+    assert not code.is_own(Path("mine.py"))
 
 
 def test_a_model_that_draws_random_numbers_still_loads():
