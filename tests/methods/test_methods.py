@@ -16,6 +16,7 @@ from kills import kill_while_writing
 from tiny_runs import SCRIPTS, TINY, module_name
 
 import make_dataset
+from common import evaluation
 from common.cli import UserError
 from common.run import read_metrics
 
@@ -128,6 +129,18 @@ def test_a_video_of_a_finished_run(simulated, whole_run):
     run("lapo", simulated, "--env", "push", "--variant", "whole", *SHORTER["push"], "--capture-video")
     assert (run_dir / "policy-100.mp4").exists()
     assert (run_dir / "result.json").read_bytes() == before
+
+
+@pytest.mark.slow
+def test_a_later_video_plays_only_the_episodes_that_it_shows(simulated, monkeypatch):
+    played, rollout = [], evaluation.rollout
+    monkeypatch.setattr(evaluation, "VIDEO_EPISODES", 1)
+    monkeypatch.setattr(evaluation, "rollout", lambda *args: played.append(rollout(*args)) or played[-1])
+    flags = "--variant later --policy-updates 1 --eval-episodes 3 --eval-envs 1".split()
+    run("baselines.bc", simulated, *flags)
+    run("baselines.bc", simulated, *flags, "--capture-video")
+    scored, filmed = (each["returns"] for each in played)
+    assert len(scored) == 3 and filmed == scored[:1]
 
 
 @pytest.mark.usefixtures("real_processes")

@@ -4,6 +4,7 @@ import gc
 import inspect
 import re
 import shutil
+import subprocess
 from functools import partial
 from pathlib import Path
 from unittest import mock
@@ -24,7 +25,7 @@ from trained.control import Controller
 
 PAGE = (ROOT / "docs/variants.md").read_text()
 VARIANTS = {section.partition("\n")[0]: section for section in PAGE.split("\n### ")[1:]}
-assert VARIANTS and all("```diff" in section for section in VARIANTS.values())
+assert VARIANTS and all("```diff" in section or ".diff)" in section for section in VARIANTS.values())
 RUN = Path("runs/mine/planted/x/seed1")
 IMPORTS = """from typing import Any
 from laptop_recipe import levelling
@@ -65,6 +66,8 @@ def test_a_variant_of_the_manual_changes_the_loss(title, preset, train, monkeypa
 
 
 def apply_example(title):
+    for file in re.findall(r"\]\((\S+\.diff)\)", VARIANTS[title]):
+        subprocess.run(["patch", "--fuzz=0", "mine.py", ROOT / "docs" / file], check=True)
     for change in re.findall(r"```diff\n(.*?)```", VARIANTS[title], re.DOTALL):
         lines = change.splitlines(keepends=True)
         old, new = ("".join(line[1:] or "\n" for line in lines if line[0] != sign) for sign in "+-")
