@@ -8,5 +8,5 @@ identity, repeats                  recordings that are copies, and frames that r
 columns, rotations                 the kinds of actions
 time_step, splits, episodes        from recordings to episodes
 dataset, resume, adding, content   writing, resuming, growing and checking a dataset
-sources                            from a dataset back to its recordings
+sources, replay, exported          from a dataset back to its recordings, and the tables that it exports
 """

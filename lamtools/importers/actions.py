@@ -15,9 +15,9 @@ import pandas as pd
 from common.cli import UserError
 from common.media import naming
 from lamtools.importers.clock import BY_POSITION, TIME, Clock, find_clock, place_rows
+from lamtools.importers.exported import Exported
 from lamtools.importers.left_out import ChoiceError
 from lamtools.importers.recordings import Log, Recording, Settings
-from lamtools.importers.sources import Exported
 from lamtools.importers.tables import MAX_COLUMNS, MISSING, NUMBER, Table, column_name, is_number, read_table
 from lamtools.recordings.sources import unescaped
 

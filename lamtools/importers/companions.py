@@ -13,9 +13,9 @@ from common import media
 from common.cli import UserError
 from lamtools.importers import actions, masks
 from lamtools.importers.actions import CHOOSE
+from lamtools.importers.exported import INDEX, Exported, read_index, table_stem
 from lamtools.importers.left_out import some_of
 from lamtools.importers.recordings import Recording, Settings
-from lamtools.importers.sources import INDEX, Exported, read_index, table_stem
 from lamtools.importers.splits import named_splits
 from lamtools.importers.stores import is_dataset
 from lamtools.recordings.sources import file_stem

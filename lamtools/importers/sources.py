@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import csv
-import re
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,14 +14,14 @@ import pandas as pd
 
 from common import action_columns, media
 from common.cli import UserError, atomic_path, read_json, write_json
-from common.media import naming
-from lamtools.recordings.sources import Sources, episode_lengths, escaped, file_stem, read_listing, source_file
+from lamtools.importers.exported import INDEX, Exported, read_index, table_stem
+from lamtools.importers.replay import replay
+from lamtools.recordings.sources import Sources, episode_lengths, escaped, read_listing, source_file
 
 if TYPE_CHECKING:
     from common.data import Dataset
 
 LISTING_COLUMNS = ("split", "episode", "recording", "start_seconds", "frames")
-INDEX = "exported_recordings.json"
 
 
 def write_listing(folder: Path, rows: Iterable[Mapping[str, str]]) -> None:
@@ -55,7 +54,7 @@ def frame_sources(folder: Path, split: str, shard_count: int | None = None) -> S
     shard_count: if given, only the frames of so many shards.
 
     A simulated episode is a recording of its own, such as train/00003, without times. Older imports kept no frame
-    numbers: see `lamtools.migrate.replay` for how they are recovered.
+    numbers: see `replay` for how they are recovered.
     """
     meta = read_json(folder / "meta.json")
     shards = shard_paths(folder, split, 0, meta["shards"][split] if shard_count is None else shard_count)
@@ -73,8 +72,6 @@ def frame_sources(folder: Path, split: str, shard_count: int | None = None) -> S
     frame = np.empty(sum(lengths), np.int64)
     time = np.empty(sum(lengths))
     if not all(source_file(shard).exists() for shard in shards):
-        from lamtools.migrate.replay import replay  # only for old datasets: it needs the readers
-
         frame[:], time[:] = (values[: len(frame)] for values in replay(folder, meta, listing, split))
     starts = np.cumsum([0, *map(sum, by_shard)])
     for shard, start, end in zip(shards, starts, starts[1:]):
@@ -86,37 +83,6 @@ def frame_sources(folder: Path, split: str, shard_count: int | None = None) -> S
 
 
 # --- exports ---
-
-
-@dataclass(frozen=True)
-class Exported:
-    """What the index says about a table."""
-
-    fingerprint: str  # of its recording; empty if the dataset has none
-    episodes: list[tuple[int, int]]  # the first and last frame of each, by the recording's numbers
-
-    def covers(self, frames: int) -> np.ndarray:
-        """Which of the recording's transitions lie within an episode."""
-        covered = np.zeros(frames - 1, bool)
-        for first, last in self.episodes:
-            covered[first:last] = True
-        return covered
-
-
-def read_index(folder: Path) -> dict[Path, Exported]:
-    """The tables in a folder that were exported to it. Nothing for any other folder."""
-    if not (folder / INDEX).exists():
-        return {}
-    with naming(folder / INDEX):
-        entries = read_json(folder / INDEX).items()
-        return {folder / name: Exported(**entry) for name, entry in entries if (folder / name).exists()}
-
-
-def table_stem(recording: str) -> str:
-    """The name of a recording's table, without .csv. A LeRobot episode's is that of its video in version 2.1."""
-    if match := re.fullmatch(r"(.*/)?episode (\d+)", recording):
-        return f"{match[1] or ''}episode_{int(match[2]):06d}"
-    return file_stem(recording)
 
 
 def export(folder: Path, datasets: list[Dataset], name: str) -> None:

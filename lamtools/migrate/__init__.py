@@ -2,5 +2,4 @@
 
 early_runs.py  decides whether a run from before 0.43.0 may load with today's script
 legacy.py      `import_data.py legacy`: converts datasets and runs of the oldest formats
-replay.py      recovers the frame numbers of imports that did not store them
 """

@@ -1,5 +1,6 @@
 """Imports run downward, and change nothing in the process."""
 
+import graphlib
 import os
 import re
 import signal
@@ -54,10 +55,13 @@ def test_no_import_runs_upward():
     """Only the migrations are reached from below: they need the scripts, and importing and loading need them."""
     pairs = ((name, imported) for name, path in SOURCES.items() for imported in imports(path))
     upward = {(name, imported) for name, imported in pairs if level(imported) < level(name)}
-    assert {pair for pair in upward if not pair[1].startswith("lamtools.migrate")} == set()
-    assert all(
-        name in ("import_data", "trained.loading") or name.startswith("lamtools.importers") for name, _ in upward
-    )
+    assert upward == {("import_data", "lamtools.migrate.legacy"), ("trained.loading", "lamtools.migrate.early_runs")}
+
+
+def test_the_importers_import_each_other_without_a_circle():
+    graph = {name: {*imports(path)} - {name} for name, path in SOURCES.items() if name.startswith("lamtools.importers")}
+    order = [*graphlib.TopologicalSorter(graph).static_order()]  # a circle raises an error that lists it
+    assert order.index("lamtools.importers.videos") < order.index("lamtools.importers.sources")
 
 
 def test_nothing_below_a_script_reads_the_command_line():
