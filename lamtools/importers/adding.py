@@ -145,7 +145,8 @@ def add(
     if len(listing) != sum(end.values()):
         raise UserError(f"{folder / 'episodes.csv'} does not list all episodes; import them again to add more")
 
-    inherited = replace(args.inherited, shards=shards, time_step=time_step(folder, meta, shards["train"]))
+    step = time_step(folder, meta, shards["train"])
+    inherited = replace(args.inherited, shards=shards, time_step=step, was_added=bool(earlier))
     try:
         resume.must_restart(part, resume.read_meta(part), settings)
     except UserError:  # it holds another addition, which was interrupted

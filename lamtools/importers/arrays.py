@@ -370,7 +370,7 @@ def as_recording(demo: Demo, camera: str, features: list[str], args: Arrays) -> 
     actions = Actions(np.empty((len(rows), 0)))
     with stores.open_store(demo.path) as file:
         if not rows.start and not (demo.episode and demo.episode[1]):
-            stores.check_written(demo.path, key, file[key])
+            stores.check_written(demo.path, file[key])
         arrays = {}
         for name in features:
             array = stores.array_of(file, demo.key(name), demo.episode)
@@ -435,6 +435,10 @@ def read_arrays(args: Arrays) -> list[Recording]:
         print(f"{camera} is taken as stacks of four gray frames, of which the last is kept")
     if demos[0].group and demos[0].layout.episodes is None:
         print(f"groups such as {demos[0].group} are taken as episodes; --frames overrules this")
+    for path, own in itertools.groupby(demos, lambda demo: demo.path):
+        if stores.store_format(path) == "zarr":
+            keys = {demo.key(name) for demo in own for name in (camera, *features) if demo.has(name)}
+            stores.require_chunks(path, sorted(keys))
     recordings = []
     for demo in demos:
         with skipping(demo.path, demo.name):

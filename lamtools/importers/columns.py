@@ -24,6 +24,7 @@ from lamtools.importers.rotations import TURNS, align_quaternions, check_rotatio
 from lamtools.importers.tables import column_name
 
 PERCENTILES = (0.1, 99.9)  # of a continuous column in the train split; they become -1 and 1
+RARE = 0.01  # the share of a column's added values that may lie beyond its range
 MAX_ONE_HOT_BYTES = 1e9
 FEW_LEVELS = 5  # that an idle encoder flickers between
 FEW_IDS = 32
@@ -238,16 +239,29 @@ def fit_range(column: Column, train: np.ndarray, everything: np.ndarray) -> Colu
     return replace(column, low=low, high=high)
 
 
-def warn_of_misfit(columns: Sequence[Column], rows: np.ndarray) -> None:
-    """Names the columns whose mapping, which other recordings gave, would change many of these values."""
-    for column, values in zip(columns, rows.T):
-        if column.kind not in ("angle", "category"):
-            kept = column.decode(column.encode(values).clip(-1, 1))
-            tolerance = 0.01 * (column.high - column.low or abs(column.low)) + 1e-6
-            if (share := np.mean(abs(kept - values) > tolerance)) > 0.05:
-                print(
-                    f"warning: {share:.0%} of the added values of {column.name} are clipped to {describe_range(column)}"
-                )
+def require_fit(columns: Sequence[Column], episodes: list[Recording]) -> None:
+    """UserError if a dataset's mapping would change the actions of these added episodes in more than rare outliers."""
+    labelled = [episode for episode in episodes if episode.is_labelled]
+    if not labelled:
+        return
+    rows = np.concatenate([episode.action[:-1] for episode in labelled])
+    clips = np.repeat([episode.clip for episode in labelled], [len(episode.action) - 1 for episode in labelled])
+    widest = max(column.high - column.low for column in columns)
+    for column, cells in zip(columns, rows.T):
+        if column.kind in ("angle", "category"):
+            continue
+        values = cells.astype(np.float64)
+        if column.kind == "still" and is_still(np.append(values, column.low), widest):
+            continue
+        error = abs(column.decode(column.encode(values).clip(-1, 1)) - values)
+        is_clipped = error > 0.01 * (column.high - column.low or abs(column.low)) + 1e-6
+        if is_clipped.sum() > max(1, RARE * len(values)):
+            raise UserError(
+                f"{clips[error.argmax()]}: {is_clipped.mean():.0%} of the added values of {column.name} would be "
+                f"clipped to the dataset's {describe_range(column)}; they range from {values.min():.6g} to "
+                f"{values.max():.6g}. Check their units and --reduce, add them without actions, or begin a new "
+                f"dataset with a wider range, as in --action-kinds '{column.name}=LOW:HIGH'"
+            )
 
 
 # --- the table ---
@@ -430,8 +444,6 @@ def normalise_actions(episodes: list[Recording], fixed: Sequence[Column] = ()) -
         pairs = zip(np.concatenate(train).T, everything.T)
         columns = [fit_range(column, *pair) for column, pair in zip(labelled[0].columns or (), pairs)]
         print(describe(columns))
-    elif labelled:
-        warn_of_misfit(columns, np.concatenate([episode.action[:-1] for episode in labelled]))
     for episode in labelled:
         try:
             episode.action = np.pad(encode(columns, episode.action[:-1]), ((0, 1), (0, 0)))

@@ -18,7 +18,7 @@ from common import media
 from common.cli import UserError, atomic_path, in_processes, open_hdf5, require_room, write_json
 from common.digests import store_digests
 from lamtools.importers import content, left_out, resume
-from lamtools.importers.columns import normalise_actions, with_same_action_width
+from lamtools.importers.columns import normalise_actions, require_fit, with_same_action_width
 from lamtools.importers.episodes import make_episodes
 from lamtools.importers.masks import Masks, same_aspect
 from lamtools.importers.recordings import SPLITS, Recording, Settings
@@ -108,6 +108,8 @@ def make_plan(
     episodes: list[Recording], args: Settings, folder: Path, settings: dict[str, Any], shard_bytes: float
 ) -> Plan:
     meta: dict[str, Any] = settings | {"renders": ["video"], "image_size": args.size, "shards": {}}
+    if args.inherited.columns and not args.inherited.was_added:
+        require_fit(args.inherited.columns, episodes)
     meta |= normalise_actions(episodes, args.inherited.columns)
     counts = {split: sum(one.is_labelled for one in episodes if one.split == split) for split in SPLITS}
     if total := sum(counts.values()):

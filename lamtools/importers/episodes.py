@@ -14,10 +14,11 @@ from lamtools.importers import left_out
 from lamtools.importers.clock import RESTS
 from lamtools.importers.columns import parse_overrides, with_columns
 from lamtools.importers.left_out import some_of
-from lamtools.importers.recordings import SPLITS, Log, Recording, Settings
-from lamtools.importers.time_step import frames_at_rate, thinning
+from lamtools.importers.recordings import KEEP_UNEVEN, SPLITS, Log, Recording, Settings
+from lamtools.importers.time_step import frames_at_rate, stalls, thinning
 
 MIN_EXPLAINED = 0.9  # of the variance of a transition's mean action, by its last row
+AtRate = Callable[[np.ndarray, float], np.ndarray]  # the times of frames and a rate to the indices of those to take
 
 # --- cutting ---
 
@@ -74,17 +75,24 @@ def check_action_frames(recording: Recording, kept: np.ndarray, episode: np.ndar
         )
 
 
-def cut(
-    recording: Recording, args: Settings, at_rate: Callable[[np.ndarray, float], np.ndarray] = frames_at_rate
-) -> list[Recording]:
-    """The episodes of a recording, at --fps and of --clip-seconds. Each has T actions; the last one leads out of it."""
-    times, action = recording.times, recording.action
+def kept_frames(times: np.ndarray, args: Settings, at_rate: AtRate = frames_at_rate) -> np.ndarray:
+    """Indices of the frames that --fps or --stride take, after --skip-frames."""
     kept = at_rate(times, args.fps) if args.fps else np.arange(0, len(times), args.stride or 1)
-    kept = kept[kept >= (args.skip_frames or 0)]
+    return kept[kept >= (args.skip_frames or 0)]
+
+
+def cut(recording: Recording, args: Settings, at_rate: AtRate = frames_at_rate) -> list[Recording]:
+    """The episodes of a recording, at --fps and of --clip-seconds, which a stall of the camera ends too.
+
+    Each has T actions; the last one leads out of it.
+    """
+    times, action = recording.times, recording.action
+    kept = kept_frames(times, args, at_rate)
     if len(kept) < 2:
         return []
     merges = [column.merge for column in recording.columns or ()]
     number = ((times[kept] - times[0]) / (args.clip_seconds or np.inf) + 1e-6).astype(int)
+    number[1:] += np.cumsum(stalls(recording, kept, args))
     if recording.logged is not None:  # an episode ends where its actions do
         number += np.append(0, np.cumsum(~recording.logged))[kept]
     if recording.action_frames is not None:
@@ -188,6 +196,16 @@ def report_unlogged(recordings: list[Recording]) -> None:
             print(RESTS)
 
 
+def report_stalls(recordings: list[Recording], settings: list[Settings]) -> None:
+    places = []
+    for recording, args in zip(recordings, settings):
+        kept = kept_frames(recording.times, args)
+        before = kept[:-1][stalls(recording, kept, args)]
+        places += [f"{recording.name} at {recording.times[frame] - recording.times[0]:.2f} s" for frame in before]
+    if places:
+        print(f"episodes are cut where the camera stalls: {some_of(places)}; {KEEP_UNEVEN}")
+
+
 def make_episodes(recordings: list[Recording], args: Settings) -> list[Recording]:
     recordings = with_columns(recordings, args)
     factors = thinning(recordings, args)
@@ -199,9 +217,10 @@ def make_episodes(recordings: list[Recording], args: Settings) -> list[Recording
     if not args.reduce:
         check_dropped_rows(recordings, episodes, settings)
     report_unlogged(recordings)
+    report_stalls(recordings, settings)
     if args.clip_seconds:
         assign_splits(episodes, args.test, args.add)
-    else:  # a recording that a stalled log has cut stays in one split
+    else:  # a recording that a stall has cut stays in one split
         whole = {episode.name: episode for episode in episodes}
         assign_splits([*whole.values()], args.test, args.add)
         for episode in episodes:

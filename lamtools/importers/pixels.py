@@ -273,7 +273,7 @@ def check_second_rate(first: Recording, second: Recording, args: Settings) -> No
     if not divides(rates[0] / stride_of(first, args), rates[1], SAME_STEP):
         raise UserError(
             f"{second.clip} has {rates[1]:.4g} frames per second and {first.clip} {rates[0]:.4g}, but a dataset has "
-            f"one time step; {other_rate(rates, args)}, or {KEEP_UNEVEN}"
+            f"one time step; {other_rate(rates, [first], args)}, or {KEEP_UNEVEN}"
         )
 
 

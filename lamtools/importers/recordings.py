@@ -34,6 +34,7 @@ class Inherited:
     columns: Sequence[Column] = ()
     time_step: float | None = None
     shards: Mapping[str, int] = field(default_factory=dict)  # how many each split had before this addition
+    was_added: bool = False  # whether the dataset has this addition already, and only lacks some of its shards
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,7 +55,8 @@ class Settings:
     stride: int | None = None
     """keep every n-th frame; an alternative to --fps"""
     uneven_steps: Literal["refuse", "keep"] | None = None
-    """what becomes of recordings whose frames repeat or freeze, or whose frame rate varies; None: refuse"""
+    """what becomes of recordings whose frames repeat or freeze, or whose frame rate varies. keep also leaves an
+    episode whole where its timestamps show a stall. None: refuse"""
     skip_frames: int | None = None
     """drop so many frames, and their actions, from the start of each recording"""
     actions: Path | None = None

@@ -38,6 +38,7 @@ def read_again(folder: Path, meta: dict[str, Any]) -> list[Recording]:
 
     def flags(source: type) -> dict[str, Any]:
         kept = {field.name: meta[field.name] for field in fields(source) if field.name in meta.keys() - IRRELEVANT}
+        kept["uneven_steps"] = "keep"  # these imports cut no episode at a stall
         return kept | {"data_dir": folder.parent, "name": folder.name, "test": 0}  # the listing has the splits
 
     args: Videos | Lerobot | Arrays

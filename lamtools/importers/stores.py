@@ -8,7 +8,7 @@ import importlib
 import io
 import os
 import zipfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -16,7 +16,6 @@ from typing import Any
 import h5py
 import numpy as np
 from PIL import Image
-from tqdm import tqdm
 
 from common import media
 from common.cli import UserError, open_hdf5
@@ -299,14 +298,27 @@ def list_arrays(path: Path, group: Any, prefix: str = "") -> dict[str, Entry]:
     return entries
 
 
-def check_written(path: Path, key: str, array: Any) -> None:
-    """Both formats return zeros for what a recorder or a copy never wrote."""
+def check_written(path: Path, array: Any) -> None:
+    """HDF5 returns zeros for what a recorder never wrote."""
     if isinstance(array, h5py.Dataset) and not array.is_virtual and not array.id.get_storage_size():
         raise UserError(f"{path}: its frames were never written")
-    if missing := getattr(array, "nchunks", 0) - getattr(array, "nchunks_initialized", 0):
-        tqdm.write(
-            f"warning: {path} lacks {missing} of the {array.nchunks} chunks of {key}, which read as blank frames"
-        )
+
+
+def require_chunks(path: Path, keys: Iterable[str]) -> None:
+    """UserError if these arrays of a zarr store lack a file, for which zarr would return their fill value."""
+    from zarr.core.sync import collect_aiterator  # only here: it is optional
+
+    with media.naming(path), open_store(path) as group:
+        for key in keys:
+            array = group[key]
+            grid = np.ceil(np.divide(array.shape, array.shards or array.chunks)).astype(int)
+            files = [f"{array.path}/{array.metadata.encode_chunk_key(place)}" for place in np.ndindex(*grid)]
+            stored = {*collect_aiterator(group.store.list_prefix(f"{array.path}/"))}
+            if missing := [file for file in files if file not in stored]:
+                raise UserError(
+                    f"{path} lacks {len(missing):,} of the {len(files):,} chunks of {key}, such as {missing[0]}; copy "
+                    f"it again. If they are meant to hold only {array.fill_value}, save it with write_empty_chunks"
+                )
 
 
 def read_rows(

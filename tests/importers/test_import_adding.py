@@ -70,18 +70,42 @@ def test_videos_join_a_lerobot_dataset(tmp_path, capsys):
         assert files(tmp_path / "own") == after
 
 
-def test_the_first_actions_give_the_mapping_and_later_ones_follow_it(tmp_path, capsys):
+def test_the_first_actions_give_the_mapping_and_later_ones_follow_it(tmp_path):
     with pytest.raises(UserError, match="leave out --add"):
         run(tmp_path, "videos", write_videos(tmp_path / "plain"), "--add")
     run(tmp_path, "videos", tmp_path / "plain")
     run(tmp_path, *with_tables(tmp_path / "a", *[{"x": X, "y": Y}] * 2), "--add")
-    run(tmp_path, *with_tables(tmp_path / "b", *[{"y": Y, "x": 3 * X}] * 2), "--add", "--test", 0)
-    assert "of the added values of x are clipped" in capsys.readouterr().out
+    run(tmp_path, *with_tables(tmp_path / "b", *[{"y": Y, "x": X / 2}] * 2), "--add", "--test", 0)
     train_set = Dataset(tmp_path, "own", "train")
     table = decode(from_meta(train_set.meta), train_set.load("action")[train_set.labelled_transitions])
-    np.testing.assert_allclose(table["x"], np.outer([1, 3, 3], ACTIONS[:-1, 0]).ravel(), atol=1e-5)
+    np.testing.assert_allclose(table["x"], np.outer([1, 0.5, 0.5], ACTIONS[:-1, 0]).ravel(), atol=1e-5)
     np.testing.assert_allclose(table["y"], np.tile(ACTIONS[:-1, 1], 3), atol=1e-5)
     assert len(by_recording(tmp_path / "own")) == 6
+
+
+def test_added_actions_that_would_be_clipped_are_refused(tmp_path):
+    jitter = np.random.default_rng(0).normal(0, 1e-9, T)
+    usual = {"x": X, "idle": jitter, "open": X > 0}
+    run(tmp_path, *with_tables(tmp_path / "a", usual, usual))
+    before = files(tmp_path / "own")
+    for name, values in {"x": 3 * X, "idle": Y, "open": 5 * (X > 0)}.items():
+        with pytest.raises(UserError, match=rf"take0\.mp4: \d+% of the added values of {name} would be clipped"):
+            run(tmp_path, *with_tables(tmp_path / name, usual | {name: values}), "--add")
+    assert files(tmp_path / "own") == before
+    outlier = usual | {"x": np.append(9, X[1:]), "idle": np.resize([0, 0.001534], T)}
+    assert len(run(tmp_path, *with_tables(tmp_path / "b", outlier), "--add")) == 3
+
+
+def test_an_earlier_addition_with_clipped_actions_gets_its_deleted_shard_again(tmp_path, monkeypatch):
+    run(tmp_path, *with_tables(tmp_path / "a", *[{"x": X}] * 2))
+    addition = *with_tables(tmp_path / "b", {"x": 3 * X}), "--add"
+    with monkeypatch.context() as earlier:
+        earlier.setattr("lamtools.importers.columns.RARE", 1)
+        run(tmp_path, *addition)
+    before = files(tmp_path / "own")
+    (tmp_path / "own/train/00001.h5").unlink()
+    run(tmp_path, *addition)
+    assert files(tmp_path / "own") == before
 
 
 @pytest.mark.parametrize(
@@ -271,10 +295,11 @@ def test_a_dataset_on_the_hub_that_has_grown(tmp_path, monkeypatch, capsys):
     """The hub is a folder here."""
     run(tmp_path, *write_day(tmp_path / "in", [0, 1])[:2])
     for takes in ([2, 3], [2, 3, 4], [2, 3, 4]):
+        kinds = ("--action-kinds", "*=-9:9") if takes == [2, 3] else ()  # the first actions leave room for later ones
         shutil.rmtree(tmp_path / "hub", ignore_errors=True)
         write_robot(tmp_path / "hub", "images", takes)
         monkeypatch.setattr("huggingface_hub.snapshot_download", lambda *args, **kwargs: tmp_path / "hub")
-        assert takes_of(run(tmp_path, "lerobot", "someone/robot", "--add")) == [0, 1, *takes]
+        assert takes_of(run(tmp_path, "lerobot", "someone/robot", "--add", *kinds)) == [0, 1, *takes]
     assert capsys.readouterr().out.endswith("already holds these recordings of someone/robot\n")
 
 

@@ -206,17 +206,36 @@ def test_add_knows_episodes_that_were_imported_without_their_final_frame(tmp_pat
     assert shards and {path: path.read_bytes() for path in tmp_path.glob("own/*/*.h5")} == shards
 
 
-def test_zarr_as_a_zip_with_missing_chunks_and_without_the_extra(tmp_path, monkeypatch, capsys):
+def test_zarr_as_a_zip_and_without_the_extra(tmp_path, monkeypatch):
     store = write(tmp_path / "a.zarr", PUSH_T)
     with pytest.raises(UserError, match="but zarr arrays"):
         run(tmp_path, "videos", store)
     assert_complete(run(tmp_path, "arrays", shutil.make_archive(store, "zip", store), name="zip"), 3)
-    (store / "data/img/1.0.0.0").unlink()
-    run(tmp_path, "arrays", store, name="gap")
-    assert "lacks 1 of the 8 chunks of data/img" in capsys.readouterr().out
     monkeypatch.setitem(sys.modules, "zarr", None)
     with pytest.raises(UserError, match=r"^zarr is not installed.*\[zarr\]"):
         run(tmp_path, "arrays", store)
+
+
+@pytest.mark.parametrize("flags", [(), ("--episodes", "1:")])
+@pytest.mark.parametrize(
+    ("name", "chunk"), [("a.zarr", "img/3.0.0.0"), ("a.zarr", "action/3.0"), ("v3.zarr", "img/c/3/0/0/0")]
+)
+def test_a_missing_chunk_of_zarr_is_refused(tmp_path, name, chunk, flags):
+    store = write(tmp_path / name, PUSH_T | {"data/img_mask": thrice(FRAMES[:, 0, 0, 0])})
+    (store / "data" / chunk).unlink()
+    for source in (store, shutil.make_archive(store, "zip", store)):
+        with pytest.raises(UserError, match=f"lacks 1 of the 8 chunks of .*, such as data/{chunk};"):
+            run(tmp_path, "arrays", source, *flags)
+
+
+def test_a_sharded_zarr_store_needs_all_its_shards(tmp_path):
+    group = pytest.importorskip("zarr").open_group(tmp_path / "a.zarr", mode="w")
+    for key, array in PUSH_T.items():
+        group.create_array(key, data=array, chunks=(1, *array.shape[1:]), shards=(16, *array.shape[1:]))
+    assert_complete(run(tmp_path, "arrays", tmp_path / "a.zarr"), 3)
+    (tmp_path / "a.zarr/data/img/c/2/0/0/0").unlink()
+    with pytest.raises(UserError, match="lacks 1 of the 3 chunks of data/img"):
+        run(tmp_path, "arrays", tmp_path / "a.zarr", name="gap")
 
 
 def test_of_a_stack_of_gray_frames_the_last_is_kept(tmp_path, capsys):

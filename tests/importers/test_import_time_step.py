@@ -5,9 +5,23 @@ from fractions import Fraction
 
 import numpy as np
 import pytest
-from import_inputs import ACTIONS, ALL, FRAMES, T, frame, new, run, write_demos, write_video, write_videos
+from import_inputs import (
+    ACTIONS,
+    ALL,
+    FRAMES,
+    T,
+    frame,
+    new,
+    run,
+    without_pixels,
+    write_demos,
+    write_video,
+    write_videos,
+)
 
 from common.cli import UserError
+from lamtools.importers.recordings import Settings
+from lamtools.importers.time_step import thinning
 
 KEEP = "--uneven-steps", "keep"
 
@@ -39,6 +53,45 @@ def test_a_rate_that_does_not_divide_is_refused_with_those_that_do(tmp_path, kin
 def test_ntsc_has_even_steps_at_a_round_rate(tmp_path):
     write_videos(tmp_path / "in", numbers=range(120), rate=Fraction(30000, 1001))
     assert steps(run(tmp_path, "videos", tmp_path / "in", "--fps", 10)) == {3}
+
+
+@pytest.mark.parametrize("flags", [(), ("--fps", 10), ("--stride", 2)])
+def test_a_stall_cuts_its_episode_and_keeps_the_actions_in_place(tmp_path, flags, capsys):
+    ticks, stride = np.r_[0:21, 40:61], 2 if flags else 1
+    source = write_videos(tmp_path / "in", numbers=range(100, 120), rate=20)
+    write_video(source / "stall.mp4", ticks, 1000, 50 * ticks)
+    np.save(new(tmp_path / "actions/stall.npy"), ticks + 0.5)
+    words = tmp_path, "videos", source, "--actions", tmp_path / "actions", "--reduce", "last", *flags
+    before, after, *others = run(*words)
+    assert "cut where the camera stalls: stall.mp4 at 1.00 s" in capsys.readouterr().out
+    assert before.numbers == [*range(0, 21, stride)] and after.numbers[0] in (40, 41) and after.split == before.split
+    assert steps([after, *others]) == {stride}
+    for episode in (before, after):
+        np.testing.assert_allclose(episode.actions[:, 0], np.array(episode.numbers[1:]) - 0.5, atol=1e-4)
+    assert max(steps(run(*words, *KEEP, name="kept"))) >= 20
+
+
+@pytest.mark.parametrize("flags", [(), ("--fps", 10)])
+def test_a_camera_that_drops_a_few_frames_keeps_its_episodes_whole(tmp_path, flags):
+    ticks = np.delete(range(150), [30, 81, 120])  # all three are frames that --fps 10 would take
+    source = write_videos(tmp_path / "in", numbers=ticks, rate=1000, milliseconds=np.round(ticks * 1000 / 30))
+    episodes = run(tmp_path, "videos", source, *flags)
+    assert [len(one.frames) for one in episodes] == [50 if flags else 147] * 2
+    assert steps(episodes) == ({2, 3, 4} if flags else {1, 2})
+
+
+@pytest.mark.parametrize("flags", [{}, {"fps": 10}, {"fps": 15}, {"fps": 20}, {"stride": 2}])
+def test_every_rate_that_a_refusal_advises_is_accepted_for_all_recordings(flags):
+    rng, advised = np.random.default_rng(0), []
+    for dropped in np.linspace(0.02, 0.4, 12):
+        recordings = [without_pixels(np.flatnonzero(rng.random(300) > dropped) / 30) for _ in range(3)]
+        try:
+            thinning(recordings, Settings(name="own", **flags))
+        except UserError as error:
+            assert ("instead of --stride" in str(error)) == ("stride" in flags)
+            for fps in re.findall(r"[\d.]+", str(error).partition("take --fps")[2]):
+                advised.append(thinning(recordings, Settings(name="own", fps=float(fps))))
+    assert len(advised) > 10
 
 
 @pytest.mark.slow
