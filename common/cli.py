@@ -30,7 +30,7 @@ import numpy as np
 import psutil
 from tqdm import tqdm
 
-from common.digests import store_digests
+from common.digests import seal, store_digests
 from common.system import end_with_parent
 
 ABANDONED = 3600  # seconds after which a temporary file is one that a killed process left, also on another machine
@@ -175,12 +175,21 @@ def open_hdf5(path: Path, mode: str = "r", **options: Any) -> h5py.File:
         raise
 
 
+@contextlib.contextmanager
+def new_hdf5(path: Path) -> Iterator[h5py.File]:
+    """An HDF5 file to write. When the block ends well, it gets the digests of its arrays, and its name."""
+    with atomic_path(path) as temporary:
+        with open_hdf5(temporary, "w") as file:
+            yield file
+            store_digests(file)
+        seal(temporary)
+
+
 def write_arrays(path: Path, arrays: dict[str, np.ndarray]) -> None:
     """Writes an HDF5 file, in which the arrays lie contiguous and uncompressed: `common.data` maps them."""
-    with atomic_path(path) as temporary, open_hdf5(temporary, "w") as file:
+    with new_hdf5(path) as file:
         for name, array in arrays.items():
             file.create_dataset(name, data=array)
-        store_digests(file)
 
 
 def describe_changes(old: dict[str, Any], new: dict[str, Any]) -> str:

@@ -11,7 +11,6 @@ from common.run import inputs
 from trained.loading import dataset_meta
 
 ACTIONS = ("action_dim", "action_mapping")  # an addition may bring the first ones
-FORM = ("renders", "image_size", *ACTIONS)
 GROWING = ("shards", "added", "labelled_episodes")  # what `import_data.py --add` changes
 
 
@@ -19,7 +18,7 @@ def fixed_settings(meta: dict[str, Any], has_digests: bool) -> list[str]:
     """The names in a run's copy of meta.json that must not have changed. Recordings may have moved or grown."""
     if meta["renders"] != ["video"]:
         return [*meta]
-    names = [name for name in meta if name in FORM or name.endswith(" masks") or not has_digests]
+    names = [name for name in meta if name in inputs.FORM or name.endswith(" masks") or not has_digests]
     return [name for name in names if name not in GROWING and (meta["action_dim"] or name not in ACTIONS)]
 
 

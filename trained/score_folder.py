@@ -70,7 +70,7 @@ class ScoreFolder:
         if (path / "args.json").exists() and [*path.iterdir()] == [path / "args.json"]:  # nothing was scored
             (path / "args.json").unlink()
         advice = f"Choose another name or variant, or delete {path}."
-        keep_settings(path / "args.json", settings, advice)
+        keep_settings(path / "args.json", inputs.with_origins_of(path, settings, header["digests"]), advice)
         inputs.require_same(result, header["digests"], path, advice)
 
     def read(self) -> dict[str, Any]:

@@ -13,26 +13,26 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import h5py
 from tqdm import tqdm
 
 from common import action_files
-from common.cli import UserError
+from common.cli import UserError, read_json
 from common.data import Dataset, open_arrays, stored_name
-from common.digests import ATTRIBUTE, LARGE, array_digest
+from common.digests import LARGE, array_digest, stored_digest
 from common.run import user_cache
 
 Digests = dict[str, str]
 LENGTH = 16  # hexadecimal digits that a result keeps
+# The entries of an import's meta.json that say what its arrays mean. The others say how they were read, and from where.
+FORM = ("renders", "image_size", "action_dim", "action_mapping")
 
 
 def digest_in_file(arrays: Any, name: str) -> str:
-    """The digest of one of `open_arrays`. A large array that was stored without one is hashed once for each user."""
+    """The digest of one of `open_arrays`. A large array without a valid one is hashed once for each user."""
     if arrays[name].nbytes <= LARGE:
         return array_digest(arrays[name])
-    with open(arrays.path, "rb") as raw, h5py.File(raw) as file:
-        if stored := file[name].attrs.get(ATTRIBUTE):
-            return bytes(stored).decode()
+    if stored := stored_digest(arrays.path, name):
+        return stored
     status = arrays.path.stat()
     key = str(arrays.path.resolve()), name, status.st_size, status.st_mtime_ns, status.st_ctime_ns
     if not (digest := user_cache.recall("digests", key)):
@@ -91,8 +91,32 @@ def data_digests(dataset: Dataset, shards: Mapping[str, int] | None = None) -> D
 
 def run_digests(dataset: Dataset, settings: Mapping[str, Any]) -> Digests:
     """Of a run's data, and of the files that its settings name, such as pretrained weights."""
-    flags = {f"--{name.replace('_', '-')}": value for name, value in settings.items()}
-    return data_digests(dataset) | file_digests(flags)
+    return data_digests(dataset) | file_digests({as_flag(name): value for name, value in settings.items()})
+
+
+def as_flag(name: str) -> str:
+    return f"--{name.replace('_', '-')}"
+
+
+def with_origins_of(folder: Path, settings: Mapping[str, Any], digests: Digests) -> dict[str, Any]:
+    """The settings to compare with a result's args.json. Those that only say where an input came from are its own.
+
+    They are the path of a file of weights, and the sources and flags of an import. `require_same` compares the content.
+    """
+    if not (folder / "args.json").exists() or not (folder / "result.json").exists():
+        return dict(settings)
+    stored = read_json(folder / "args.json")
+    compared = digests.keys() & read_json(folder / "result.json").get("digests", {})
+
+    def is_origin(name: str) -> bool:
+        if not name.startswith("data."):
+            return as_flag(name) in compared
+        is_imported = settings["data.renders"] == ["video"]
+        is_form = name.removeprefix("data.") in (*FORM, "shards") or name.endswith((" masks", " actions"))
+        return bool(compared) and is_imported and not is_form
+
+    own = {name: value for name, value in settings.items() if not is_origin(name)}
+    return own | {name: value for name, value in stored.items() if is_origin(name)}
 
 
 def require_same(result: Mapping[str, Any], digests: Digests, owner: Path | str, advice: str) -> None:

@@ -60,6 +60,7 @@ def take_stage_one(
     result = read_json(source / "result.json") if (source / "result.json").exists() else {}
     if "trained" not in result or not (source / "lam.pt").exists():
         raise UserError(f"--lam-from {source} is no run with a finished latent action model")
+    settings = inputs.with_origins_of(source, settings, digests)
     accepted = {"accepted_new_code": True} if check_source(args, script, settings, result) else {}
     inputs.require_same(result, digests, f"--lam-from {source}", "Leave out --lam-from, or go back to them.")
 

@@ -197,6 +197,10 @@ def note_differences(runs: list[dict]) -> None:
     def dataset_recipe(run: dict) -> tuple:
         return frames(run), dataset_settings(run["line"]), run["line"]["data"].get("clips")
 
+    def dataset(run: dict) -> tuple:  # the same recordings may have been imported again, or from another folder
+        recipe, digests = recipe_and_digests(run)
+        return frames(run) if digests and run["line"]["data"].get("renders") == ["video"] else recipe, digests
+
     def weights(run: dict) -> Any:
         paths = {name: path for name, path in run["line"].get("args", {}).items() if name.endswith("_checkpoint")}
         return digests_of(run["line"], "--.*") or {name: path for name, path in paths.items() if path}
@@ -204,7 +208,7 @@ def note_differences(runs: list[dict]) -> None:
     controls = [run for run in runs if run["line"].get("is_control")]
     note_versions(controls, "version", lambda run: run["line"].get("digests"), lambda run: (name_of(run), run["env"]))
     runs = [run for run in runs if not run["line"].get("is_control")]
-    dataset = with_digests(runs, ".* (frames|actions)", dataset_recipe)
+    recipe_and_digests = with_digests(runs, ".* (frames|actions)", dataset_recipe)
     masks = with_digests(runs, ".* masks", lambda run: (dataset(run), run["masks"], run["line"]["masks"]))
     note_defaults(runs)
     note_versions(runs, "code", lambda run: run["line"].get("code"), lineage)

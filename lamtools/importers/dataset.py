@@ -15,8 +15,7 @@ import numpy as np
 from tqdm import tqdm
 
 from common import media
-from common.cli import UserError, atomic_path, in_processes, open_hdf5, require_room, write_json
-from common.digests import store_digests
+from common.cli import UserError, atomic_path, in_processes, new_hdf5, open_hdf5, require_room, write_json
 from lamtools.importers import content, left_out, resume
 from lamtools.importers.columns import normalise_actions, require_fit, with_same_action_width
 from lamtools.importers.episodes import make_episodes
@@ -57,7 +56,7 @@ def make_shard(path: Path, episodes: list[Recording], args: Settings) -> None:
     starts = np.cumsum([0, *(len(episode.times) for episode in episodes)])
     rows = shard_rows(episodes, args)
     buffer_frames = max(1, BUFFER_BYTES // (3 * args.size**2))
-    with atomic_path(path) as temporary, open_hdf5(temporary, "w") as file:
+    with new_hdf5(path) as file:
         for start in range(0, starts[-1], buffer_frames):
             buffer = [next(rows) for _ in range(min(buffer_frames, starts[-1] - start))]
             for name, first in buffer[0].items():
@@ -66,7 +65,6 @@ def make_shard(path: Path, episodes: list[Recording], args: Settings) -> None:
         file["episode_start"] = starts
         if any(episode.is_labelled for episode in episodes):
             file["action"] = shard_actions(episodes)
-        store_digests(file)
         numbers = np.concatenate([episode.frames for episode in episodes])
         times = np.concatenate([episode.times - episode.origin for episode in episodes])
         with atomic_path(source_file(path)) as sources:

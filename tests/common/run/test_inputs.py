@@ -8,15 +8,18 @@ import sys
 from pathlib import Path
 
 import h5py
+import import_inputs
 import numpy as np
 import pytest
 import torch
-from research import python
+from checkout import ROOT
+from research import edit, python
+from written_runs import labels
 
 from common import cli, evaluation, pictures
 from common.cli import UserError, read_json, write_arrays, write_json
 from common.data import Dataset, open_arrays
-from common.digests import ATTRIBUTE, LARGE, array_digest
+from common.digests import LARGE, array_digest, stored_digest
 from common.run import inputs
 from trained.inference import TrainedRun
 from trained.scoring import Scorer
@@ -149,6 +152,22 @@ def test_a_large_array_is_hashed_when_it_is_written_or_else_once(hashed, monkeyp
     assert inputs.digest_in_file(open_arrays(Path("old.h5")), "x") == digests[0]
 
 
+def test_a_stored_digest_counts_until_its_file_is_written_to(hashed):
+    def digest(name):
+        return inputs.digest_in_file(open_arrays(Path(name)), "x")
+
+    array = np.zeros(LARGE + 1, np.uint8)
+    write_arrays(Path("first.h5"), {"x": array})
+    shutil.copy2("first.h5", "kept.h5")
+    shutil.copy("first.h5", "copy.h5")
+    os.rename("first.h5", "moved.h5")
+    assert digest("moved.h5") == digest("kept.h5") == array_digest(array) and not hashed
+    assert digest("copy.h5") == digest("copy.h5") == array_digest(array) and len(hashed) == 1
+    with h5py.File("moved.h5", "r+") as file:
+        file["x"][5] = array[5] = 1
+    assert digest("moved.h5") == array_digest(array) != digest("kept.h5")
+
+
 def test_an_edit_of_a_file_without_digests_shows():
     digests = set()
     for value in (0, 1):
@@ -165,8 +184,60 @@ def test_an_import_stores_the_digest_of_its_frames():
         frames = np.random.default_rng(number).integers(0, 255, (24, 128, 128, 3), np.uint8)
         np.savez(f"takes/{number}.npz", frames=frames)
     python("import_data.py arrays takes --name takes --size 128 --workers 1 --action none")
-    with h5py.File("data/takes/train/00000.h5") as file:
-        assert file["video/observation"].attrs[ATTRIBUTE].decode() == array_digest(file["video/observation"][:])
+    shard = Path("data/takes/train/00000.h5")
+    assert stored_digest(shard, "video/observation") == array_digest(open_arrays(shard)["video/observation"])
+
+
+def test_the_same_recordings_are_the_same_data_when_they_are_imported_again(capsys):
+    def import_and_train(folder, flags=""):
+        shutil.rmtree("data/own", ignore_errors=True)
+        import_inputs.run(Path("data"), "videos", folder, "--size", 16)
+        python(f"lapo.py {TINY} --env own --mask-source gt {flags}")
+
+    videos = import_inputs.write_videos(Path("videos"))
+    import_and_train(videos)
+    copied = shutil.copytree(videos, Path("copied"), copy_function=shutil.copy)
+    import_and_train(copied)
+    assert "is finished" in capsys.readouterr().out
+    import_and_train(copied, "--seed 2")
+    import_and_train(copied, "--variant y --lam-from runs/lapo/own/x/seed1")
+    shutil.rmtree("runs/lapo/own/y")
+    assert labels(Path("runs")) == ["LAPO --latent-dim 8"] * 2
+    import_inputs.write_video(copied / "take0.mp4", range(50, 62))
+    with pytest.raises(UserError, match="made with other train frames"):
+        import_and_train(copied)
+
+
+def test_a_file_of_weights_may_move(capsys):
+    script = Path(shutil.copy(ROOT / "masklam.py", "mine.py"))
+    edit(script, "    seed: int = 1\n", "    head: Path | None = None\n    seed: int = 1\n")
+    edit(script, "import sys\n", "import sys\nfrom pathlib import Path\n")
+    Path("first.pt").write_bytes(b"weights")
+    python(f"mine.py {TINY} --head first.pt")
+    os.rename("first.pt", "moved.pt")
+    python(f"mine.py {TINY} --head moved.pt")
+    assert "is finished" in capsys.readouterr().out
+    assert read_json(Path("runs/mine/planted/x/seed1/result.json"))["args"]["head"] == "moved.pt"  # which loading reads
+    Path("other.pt").write_bytes(b"others")
+    for path, cause in {"other.pt": "other --head", "missing.pt": "head was first.pt", None: "is None"}.items():
+        with pytest.raises(UserError, match=cause):
+            python(f"mine.py {TINY} --head {path}")
+
+
+@pytest.mark.slow
+def test_an_export_refuses_a_simulated_dataset_that_was_made_anew(monkeypatch):
+    monkeypatch.setattr(pictures, "save", lambda *args: None)
+    write_json(DATA / "meta.json", read_json(DATA / "meta.json") | {"renders": ["distractor"]})
+    for shard in DATA.glob("*/?????.h5"):
+        with h5py.File(shard, "r+") as file:
+            file.move("video", "distractor")
+    python(f"masklam.py {TINY} --mask-source gt")
+    python(f"export_latents.py {RUN}")
+    with h5py.File(DATA / "test/00000.h5", "r+") as file:
+        file["distractor/observation"][3] = 0
+    with pytest.raises(UserError, match=r"other test frames.* --env planted"):
+        python(f"export_latents.py {RUN}")
+    python(f"export_latents.py {RUN} --env planted")
 
 
 def test_a_killed_writers_temporary_file_is_removed_and_a_live_ones_is_not():
