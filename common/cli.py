@@ -49,6 +49,10 @@ class UserError(SystemExit, Exception):
     """
 
 
+class NoRoomError(UserError):
+    """A file does not fit on its disk, or into the user's quota."""
+
+
 class PointerError(UserError):
     """A file holds only the pointer that Git LFS leaves in its place."""
 
@@ -97,7 +101,7 @@ def writing(path: Path, flag: str | None = None) -> Iterator[None]:
         for cause in (error, error.__context__):
             if isinstance(cause, OSError) and cause.errno in NO_ROOM:
                 advice = "make room, and run the same command to resume"
-                raise UserError(f"{path} cannot be written ({os.strerror(cause.errno)}); {advice}") from error
+                raise NoRoomError(f"{path} cannot be written ({os.strerror(cause.errno)}); {advice}") from error
         raise
 
 
@@ -131,7 +135,7 @@ def require_room(folder: Path, needed_bytes: float, advice: str) -> None:
     """UserError, which ends in `advice`, unless so many bytes fit on the disk of a folder. It need not exist yet."""
     free = shutil.disk_usage(next(each for each in (folder, *folder.parents) if each.exists())).free
     if needed_bytes > free:
-        raise UserError(f"{folder}: {needed_bytes / 1e9:,.2f} GB to write, {free / 1e9:,.2f} GB free; {advice}")
+        raise NoRoomError(f"{folder}: {needed_bytes / 1e9:,.2f} GB to write, {free / 1e9:,.2f} GB free; {advice}")
 
 
 def parse_json(text: str | bytes, source: Path | str, **options: Any) -> Any:

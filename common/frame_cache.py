@@ -1,92 +1,65 @@
-"""A frozen network's output for every frame of a dataset, computed once: in memory, or in a file that runs share."""
+"""A frozen network's output for every frame of a dataset, computed once: for one run, or in a file that runs share."""
 
 from __future__ import annotations
 
 import hashlib
 import math
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
-from typing import Literal
 
 import numpy as np
 import torch
 from torch import Tensor
-from tqdm import tqdm
 
-from common.advice import duration
-from common.cli import UserError, atomic_path, require_room
+from common.cli import UserError
+from common.computed import ComputedArrays
 from common.data import Batch, Dataset, ahead
 from common.device import autocast
-from common.locks import lock
 from common.run import Run
 
 BATCH_SIZE = 32
-CHECKED_FRAMES = 8  # of a shared file, which every run computes again
+CHECKED_FRAMES = 8  # of a kept file, which every run computes again
 TOLERANCE = 0.02  # of that check, relative to the outputs' norm; it allows for another processor's rounding
-LOG_SECONDS = 60  # between two lines of progress, where no terminal shows a bar
 
 
-@torch.no_grad()
 def frame_outputs(
-    dataset: Dataset, function: Callable[[Batch], Tensor], frames: np.ndarray, device: torch.device, window: int = 1
-) -> Iterator[np.ndarray]:
-    """Batches of outputs in float16, for windows that start at these frames. An episode's last frame repeats."""
+    dataset: Dataset, function: Callable[[Batch], Tensor], device: torch.device, flag: str, window: int = 1
+) -> ComputedArrays:
+    """The outputs in float16, as `cached`, for the windows that start at each frame. An episode's last frame repeats.
 
-    def load(start: int) -> Batch:
-        t = frames[start : start + BATCH_SIZE, None]
-        index = t + np.minimum(np.arange(window), dataset.frames_left(t))
-        return {"frames": dataset.read("frames", index)} | dataset.read_cached(index)
-
-    starts = range(0, len(frames), BATCH_SIZE)
-    bar = tqdm(ahead(load, starts, device), "cache", len(starts), leave=False, unit="batch", disable=None)
-    began = logged = time.monotonic()
-    for batch, done in zip(bar, starts):
-        if bar.disable and done and (now := time.monotonic()) - logged >= LOG_SECONDS:
-            left = duration((now - began) * (len(frames) - done) / done)
-            print(f"{dataset.folder}: {done:,} of {len(frames):,} frames cached, about {left} left", flush=True)
-            logged = now
-        with autocast(device):
-            outputs = function(batch)[:, 0].half().cpu()
-        if not outputs.isfinite().all():
-            raise UserError(
-                f"{dataset.folder}: the network's outputs are not finite in float16; "
-                "run without --shared-cache-dir, and LAPO-Slots with --cache-gb 0"
-            )
-        yield outputs.numpy()
-
-
-def cache_frames(
-    dataset: Dataset,
-    function: Callable[[Batch], Tensor],
-    shape: tuple[int, ...],
-    max_gb: float,
-    device: torch.device,
-    path: Path | None = None,
-) -> None:
-    """Replaces `dataset.cached` with the function's outputs in float16, or with None if they exceed `max_gb`.
-
-    function: a batch of one-frame windows to (B, 1, *shape). The batch holds the previous cache, if there is one.
-    path: a file in the run's folder that keeps the outputs for when the run is resumed.
+    function: a batch of windows to (B, 1, ...). The batch holds the previous cache, if there is one.
     """
-    count = int(dataset.shard_start[-1])
-    gigabytes = 2 * count * math.prod(shape) / 1e9
-    if gigabytes > max_gb:
-        print(f"{dataset.folder}: a cache of {gigabytes:.3g} GB exceeds --cache-gb; computing on the fly", flush=True)
-        dataset.cached = None
-        return
-    if path:
-        compute = partial(frame_outputs, dataset, function, device=device)
-        dataset.cached = np.array(stored_outputs(dataset, compute, path, "--runs-dir"))
-        return
 
-    print(f"{dataset.folder}: caching {count:,} frames, {gigabytes:.3g} GB", flush=True)
-    outputs = np.empty((count, *shape), np.float16)
-    for number, part in enumerate(frame_outputs(dataset, function, np.arange(count), device)):
-        outputs[number * BATCH_SIZE : (number + 1) * BATCH_SIZE] = part
-    dataset.cached = outputs
+    @torch.no_grad()
+    def parts(frames: np.ndarray) -> Iterator[Batch]:
+        def load(start: int) -> Batch:
+            t = frames[start : start + BATCH_SIZE, None]
+            index = t + np.minimum(np.arange(window), dataset.frames_left(t))
+            return {"frames": dataset.read("frames", index)} | dataset.read_cached(index)
+
+        for batch in ahead(load, range(0, len(frames), BATCH_SIZE), device):
+            with autocast(device):
+                outputs = function(batch)[:, 0].half().cpu()
+            if not outputs.isfinite().all():
+                raise UserError(
+                    f"{dataset.folder}: the network's outputs are not finite in float16; "
+                    "run without --shared-cache-dir, and LAPO-Slots with --cache-gb 0"
+                )
+            yield {"cached": outputs}
+
+    count = int(dataset.shard_start[-1])
+    (sample,) = parts(dataset.some(CHECKED_FRAMES))
+    return ComputedArrays(f"the {dataset.split} split's cache", count, sample, parts(np.arange(count)), flag)
+
+
+def checked_outputs(dataset: Dataset, outputs: ComputedArrays, path: Path) -> np.ndarray:
+    """`frame_outputs` from a file that is written if it is missing. UserError unless it agrees with their sample."""
+    stored, expected = outputs.kept(path)["cached"], outputs.sample["cached"].numpy().astype(np.float32)
+    if not np.linalg.norm(stored[dataset.some(CHECKED_FRAMES)] - expected) <= TOLERANCE * np.linalg.norm(expected):
+        advice = f"delete it, or use another {outputs.flag}"
+        raise UserError(f"{path} was computed with other weights, code or precision; {advice}")
+    return stored
 
 
 def shared_path(dataset: Dataset, folder: Path, settings: tuple[object, ...]) -> Path:
@@ -105,14 +78,14 @@ def share_frames(
     device: torch.device,
     window: int = 1,
 ) -> None:
-    """Like `cache_frames`, but memory-mapped from a file in `folder`. The first run writes it while others wait.
+    """Replaces `dataset.cached` with `frame_outputs` in a file in `folder`. The first run writes it while others wait.
 
     settings: all that the outputs depend on beside the frames.
     window: how many frames the function sees, from each frame on.
     """
     dataset.cached = None
-    compute = partial(frame_outputs, dataset, function, device=device, window=window)
-    dataset.cached = stored_outputs(dataset, compute, shared_path(dataset, folder, settings), "--shared-cache-dir")
+    outputs = frame_outputs(dataset, function, device, "--shared-cache-dir", window)
+    dataset.cached = checked_outputs(dataset, outputs, shared_path(dataset, folder, settings))
 
 
 @dataclass
@@ -137,38 +110,33 @@ class SlotCaches:
         splits = (self.train_set, self.test_set) if self.decodes_latents or not has_decoder else ()
         return {split: self.run.dir / f"slots-{split.split}.float16" for split in splits}
 
+    def fits(self, split: Dataset, shape: tuple[int, ...]) -> bool:
+        gigabytes = 2 * int(split.shard_start[-1]) * math.prod(shape) / 1e9
+        if gigabytes > self.max_gb:
+            print(f"{split.folder}: a cache of {gigabytes:.3g} GB exceeds --cache-gb; computing on the fly", flush=True)
+        return gigabytes <= self.max_gb
+
     def keep_features(
         self, function: Callable[[Batch], Tensor], shape: tuple[int, ...], settings: tuple[object, ...]
     ) -> None:
-        """Caches the features (B, F, *shape) of both splits in `shared_dir`, or else the train split's in memory."""
+        """Caches the features (B, F, *shape) of both splits in `shared_dir`, or else the train split's for this run."""
         self.train_set.cached_name = self.test_set.cached_name = "cached_features"
         if self.shared_dir and not all(path.exists() for path in self.slot_files().values()):
             for split in (self.train_set, self.test_set):
                 share_frames(split, function, self.shared_dir, settings, self.device)
-        elif "slots" not in self.run.result:
-            cache_frames(self.train_set, function, shape, self.max_gb, self.device)
+        elif "slots" not in self.run.result and self.fits(self.train_set, shape):
+            outputs = frame_outputs(self.train_set, function, self.device, "--runs-dir")
+            self.train_set.cached = outputs.temporary(self.run.dir)["cached"]
 
     def keep_slot(self, function: Callable[[Batch], Tensor], shape: tuple[int, ...]) -> None:
         """Replaces the features with the chosen slot (B, F, *shape), which `function` may compute from them."""
         for split, path in self.slot_files().items():
-            cache_frames(split, function, shape, self.max_gb, self.device, path)
-            split.cached_name = "cached_slot"
-
-
-def stored_outputs(
-    dataset: Dataset, compute: Callable[[np.ndarray], Iterator[np.ndarray]], path: Path, flag: str
-) -> np.ndarray:
-    """What `compute` gives for all frames, mapped from a file that is written if it is missing, and spot-checked.
-
-    flag: that chooses the file's folder.
-    """
-    checked = dataset.some(CHECKED_FRAMES)
-    expected = np.concatenate(list(compute(checked))).astype(np.float32)
-    shape = (int(dataset.shard_start[-1]), *expected.shape[1:])
-    stored = mapped(path, compute(np.arange(shape[0])), np.dtype(np.float16), shape, flag)
-    if not np.linalg.norm(stored[checked] - expected) <= TOLERANCE * np.linalg.norm(expected):
-        raise UserError(f"{path} was computed with other weights, code or precision; delete it, or use another {flag}")
-    return stored
+            slots = None
+            if self.fits(split, shape):
+                slots = np.array(
+                    checked_outputs(split, frame_outputs(split, function, self.device, "--runs-dir"), path)
+                )
+            split.cached, split.cached_name = slots, "cached_slot"
 
 
 def kept_outputs(
@@ -178,44 +146,10 @@ def kept_outputs(
 
     The file is named after the inputs and a few outputs, so other settings, weights, code or rounding get their own.
     """
-    sample = compute(t[:: -(-len(t) // CHECKED_FRAMES)]).numpy()
+    sample = compute(t[:: -(-len(t) // CHECKED_FRAMES)])
     digest = hashlib.sha256(inputs.numpy().data)
-    digest.update(sample.data)
-    path = prefix.with_name(f"{prefix.name}.{digest.hexdigest()[:16]}.{sample.dtype}")
-
-    def rows() -> Iterator[np.ndarray]:
-        yield from compute(t).numpy()
-
-    shape = (len(t), *sample.shape[1:])
-    return torch.from_numpy(mapped(path, rows(), sample.dtype, shape, flag, mode="c"))  # torch wants it writable
-
-
-def mapped(
-    path: Path,
-    parts: Iterator[np.ndarray],
-    dtype: np.dtype,
-    shape: tuple[int, ...],
-    flag: str,
-    mode: Literal["r", "c"] = "r",
-) -> np.ndarray:
-    """The array in a file. If that is missing, it is written from `parts` first."""
-    size = dtype.itemsize * math.prod(shape)
-    try:
-        if not path.exists():
-            write_once(path, parts, size, flag)
-        if (stored := path.stat().st_size) != size:
-            raise UserError(f"{path} has {stored:,} bytes instead of {size:,}; delete it, or use another {flag}")
-        return np.memmap(path, dtype, mode, shape=shape)
-    except OSError as error:
-        raise UserError(f"{path} does not open ({error.strerror}); use another {flag}") from error
-
-
-def write_once(path: Path, parts: Iterator[np.ndarray], size: int, flag: str = "--shared-cache-dir") -> None:
-    """Writes arrays of `size` bytes in all, unless another process does so first."""
-    print(f"{path}: caching {size / 1e9:.3g} GB, or waiting for the run that does", flush=True)
-    with lock(path.with_name(f".{path.stem}.lock"), wait=True):
-        if path.exists():
-            return
-        require_room(path.parent, size, f"make room, or change {flag}")
-        with atomic_path(path) as temporary, open(temporary, "wb") as file:
-            file.writelines(part.tobytes() for part in parts)
+    digest.update(sample.numpy().data)
+    path = prefix.with_name(f"{prefix.name}.{digest.hexdigest()[:16]}.{sample.numpy().dtype}")
+    parts = ({"outputs": compute(rows)} for rows in [t])
+    outputs = ComputedArrays(prefix.name, len(t), {"outputs": sample}, parts, flag, transitions=np.arange(len(t)))
+    return torch.tensor(outputs.kept(path)["outputs"])
