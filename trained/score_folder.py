@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import hashlib
 import math
-import re
 import sys
 from pathlib import Path
 from typing import Any
@@ -19,28 +17,10 @@ ROUNDING = 1e-5  # relative, between two scorings of the same model
 
 
 def program_digest() -> str:
-    """A digest of the user's running program, apart from its seed. It is empty in a notebook, and in evaluate.py."""
+    """A digest of the user's running program. It is empty in a notebook, and in evaluate.py."""
     path = Path(getattr(sys.modules["__main__"], "__file__", None) or "").resolve()
     is_program = path.suffix == ".py" and path.is_file() and path != (ROOT / "evaluate.py").resolve()
     return code_digest(path) if is_program else ""
-
-
-def arguments_of(command: str, seed: int) -> list[str]:
-    """The arguments that a recorded command gave its program, without the seed."""
-    line = re.sub(r"^python( -\S+)* \S+|\S*seed[ =]\d+", "", command)
-    # A seed without a name is a number that follows no flag.
-    return re.sub(rf"(--\S+ (?!-)\S+)|(?<!\S){seed}(?!\S)", r"\1", line).split()
-
-
-def programs_of(result: dict[str, Any], settings: dict[str, Any]) -> str:
-    """A digest of the programs that made a folder's scores. If they name no settings, their arguments count too."""
-    has_settings = any(name.startswith(SETTING) for name in settings)
-    programs = {
-        ascii([stage["code"], [] if has_settings else arguments_of(stage["command"], settings["seed"])])
-        for stage in result.get("stages", {}).values()
-        if stage.get("code")
-    }
-    return hashlib.sha256(" ".join(sorted(programs)).encode()).hexdigest()[:12]
 
 
 def is_same(old: Any, new: Any) -> bool:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ from common.installation import SCRIPTS
 from common.run import read_metrics
 from common.run.code import changed_files, code_of, flag_names
 from trained.loading import candidates, output_folder
-from trained.score_folder import programs_of
+from trained.score_folder import SETTING
 
 Line = dict[str, Any]
 RESULTS = Path(__file__).with_name("results")
@@ -61,7 +62,9 @@ def describe(folder: Path) -> Line:
     line["args"] = {name: value for name, value in stored.items() if not name.startswith("data.")}
     line |= {"data": data, "masks": masks, "code": code_hash(folder)}
     if result.get("external"):  # it keeps no copy of its code
-        line["code"] = programs_of(result, stored)
+        programs = [without_folders(stage) for stage in stages.values() if stage.get("code")]
+        line["code"] = " ".join(sorted({stage["code"] for stage in programs}))
+        line["commands"] = sorted({stage["command"] for stage in programs})
     line["commits"] = {name: stage.get("commit") for name, stage in stages.items()}
     line["minutes"] = {name: stage.get("minutes") for name, stage in stages.items()}
     line |= {
@@ -77,6 +80,26 @@ def describe(folder: Path) -> Line:
     probed = [step for step in read_metrics(folder) if step["stage"] == "lam" and "nmse" in step]
     line["curve"] = [{"samples": step["step"] * args["batch_size"], "nmse": step["nmse"]} for step in probed]
     return line | {"folder": str(folder), "is_outdated": is_outdated(folder, result)}
+
+
+def with_commands_in_code(lines: Sequence[Line]) -> list[Line]:
+    """Without `settings`, only its commands tell a user's models apart. They then count as a part of its `code`.
+
+    Two commands are the same if all that differs between them is one number, which in each is the seed.
+    """
+
+    def patterns(command: str, seed: int) -> list[str]:
+        arguments = re.sub(r"^python( -\S+)* \S+", "", command)  # `code` has the program itself
+        places = re.finditer(rf"(?<![\d.]){seed}(?![\d.])", arguments)
+        return [arguments, *(f"{arguments[: place.start()]}SEED{arguments[place.end() :]}" for place in places)]
+
+    def patterns_of(line: Line) -> list[list[str]]:
+        has_settings = any(name.startswith(SETTING) for name in line.get("args", {}))
+        return [] if has_settings else [patterns(command, line["seed"]) for command in line.get("commands", [])]
+
+    counts = Counter((line["script"], pattern) for line in lines for each in patterns_of(line) for pattern in each)
+    chosen = [{max(each, key=lambda one: counts[line["script"], one]) for each in patterns_of(line)} for line in lines]
+    return [line | {"code": repr([line["code"], *sorted(own)])} if own else line for line, own in zip(lines, chosen)]
 
 
 def describe_control(path: Path) -> Line:

@@ -19,7 +19,7 @@ from common.cli import UserError
 from common.starter import is_other_starter
 from common.tasks import TASKS, has_paper_episodes, is_meta_world
 from lamtools.experiments.paper import DCS, DMW, paper_value, suite_of
-from lamtools.experiments.records import Line, dataset_settings
+from lamtools.experiments.records import Line, dataset_settings, with_commands_in_code
 from trained.score_folder import SETTING
 
 SCRIPTS = {"LAPO": "lapo.py", "LAOM-Labels": "laom_labels.py", "LAOF": "laof.py", "LAPO-Slots": "lapo_slots.py"}
@@ -256,7 +256,7 @@ def name_rows(
     `row` is the name that plans and claims use. `label` is what tables show: it leaves out the caption's masks, and
     has the notes.
     """
-    runs, ours = list(map(start_row, lines)), list(map(start_row, recorded))
+    runs, ours = list(map(start_row, with_commands_in_code(lines))), list(map(start_row, recorded))
     joined = [join_code(runs, method) for method in dict.fromkeys(join)]
     note_differences(runs)
     for run in ours if runs else ():

@@ -21,6 +21,8 @@ import make_figures
 from common.arguments import parse_flags
 from common.cli import UserError, read_json, write_json
 from common.data import Dataset
+from lamtools.experiments.records import read_runs
+from lamtools.experiments.rows import name_rows
 from trained.inference import TrainedRun
 from trained.scoring import Scorer
 
@@ -289,7 +291,9 @@ def test_an_nmse_joins_only_the_policies_that_its_own_scorer_has_recorded(data_d
     assert {"trained", "policy-20"} < read_json(Path("runs/m/planted/default/seed1/result.json")).keys()
 
 
-@pytest.mark.parametrize("line", ["--lr {rate} --seed {seed}", "seed={seed} lr={rate}", "{seed} --lr {rate}"])
+@pytest.mark.parametrize(
+    "line", ["--lr {rate} --seed {seed}", "seed={seed} lr={rate}", "{seed} --lr {rate}", "{seed} {rate}"]
+)
 def test_without_settings_a_programs_arguments_tell_models_apart(line, data_dir, monkeypatch):
     Path("train.py").write_text("Scorer('m', dataset, seed=seed).score_policy(zeros, 20)")
     for seed, rate in ((1, 1), (2, 1), (3, 2)):
@@ -313,10 +317,25 @@ def test_other_settings_of_a_model_are_other_rows(data_dir, monkeypatch):
         Scorer("m", dataset, variant="v", settings={"lr": 0.2})
 
 
-def test_an_edited_program_gets_another_row_but_another_seed_does_not(data_dir):
+@pytest.mark.parametrize(("settings", "rows"), [(None, ["m", "m (code 2)"]), ({"lr": 1}, ["m", "m"])])
+def test_an_argument_that_equals_the_seed_is_not_taken_for_it(settings, rows, data_dir, monkeypatch):
+    Path("train.py").write_text("Scorer('m', dataset, seed=seed, settings=settings).score_policy(zeros, 20)")
+    for seed in (1, 2):
+        monkeypatch.setattr("sys.orig_argv", ["python", "train.py", str(seed), str(seed)])
+        names = {"dataset": Dataset(data_dir, "planted", "train"), "seed": seed, "settings": settings}
+        runpy.run_path("train.py", globals() | names, "__main__")
+    assert labels(Path("runs")) == rows
+    lines = read_runs(Path("runs"))
+    assert [line["commands"] for line in lines] == [["python train.py 1 1"], ["python train.py 2 2"]]
+    joined, caption = name_rows(lines, join=["m"])
+    assert {*joined.label} == {"m"} and ("m joins runs of different code" in caption) == (not settings)
+
+
+def test_an_edited_program_gets_another_row_but_a_comment_does_not(data_dir):
     for seed, rate in ((1, 0.1), (2, 0.1), (3, 0.2)):
-        Path("train.py").write_text(f"lr = {rate}\nScorer('m', dataset, seed={seed}).score_policy(zeros, 20)")
-        runpy.run_path("train.py", globals() | {"dataset": Dataset(data_dir, "planted", "train")}, "__main__")
+        Path("train.py").write_text(f"lr = {rate}  # {seed}\nScorer('m', dataset, seed=seed).score_policy(zeros, 20)")
+        names = {"dataset": Dataset(data_dir, "planted", "train"), "seed": seed}
+        runpy.run_path("train.py", globals() | names, "__main__")
     assert labels(Path("runs")) == ["m", "m", "m (code 2)"]
 
 
