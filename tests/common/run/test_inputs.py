@@ -240,6 +240,13 @@ def test_an_export_refuses_a_simulated_dataset_that_was_made_anew(monkeypatch):
     python(f"export_latents.py {RUN} --env planted")
 
 
+def test_the_targets_that_a_kill_has_left_go_when_their_run_ends():
+    (RUN / "cached-targets").mkdir(parents=True)
+    (RUN / "cached-targets/lam.flow.float32").touch()
+    python(f"masklam.py {TINY}")
+    assert not (RUN / "cached-targets").exists()
+
+
 def test_a_killed_writers_temporary_file_is_removed_and_a_live_ones_is_not():
     dead = int(subprocess.check_output([sys.executable, "-S", "-c", "import os; print(os.getpid())"]))
     left, elsewhere = Path(f".{cli.HOST}-{dead}-0.a[1].json"), Path(f".0-{dead}-0.a[1].json")
