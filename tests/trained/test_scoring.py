@@ -217,8 +217,10 @@ def test_scores_never_replace_a_run_or_mix_datasets(data_dir):
         with pytest.raises(UserError, match=message):
             Scorer(name, dataset)
     Scorer("mine", dataset).score_policy(lambda frames: torch.zeros(len(frames), 2), 0)
-    write_json(Path("data/planted/meta.json"), dataset.meta | {"seed": 2})
-    with pytest.raises(UserError, match=r"other settings: data\.seed"):
+    write_json(Path("data/planted/meta.json"), dataset.meta | {"folder": "moved"})
+    Scorer("mine", dataset)
+    write_json(Path("data/planted/meta.json"), dataset.meta | {"action_mapping": []})
+    with pytest.raises(UserError, match=r"other settings: data\.action_mapping"):
         Scorer("mine", dataset)
 
 
