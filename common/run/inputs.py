@@ -112,7 +112,7 @@ def with_origins_of(folder: Path, settings: Mapping[str, Any], digests: Digests)
         if not name.startswith("data."):
             return as_flag(name) in compared
         is_imported = settings["data.renders"] == ["video"]
-        is_form = name.removeprefix("data.") in (*FORM, "shards") or name.endswith((" masks", " actions"))
+        is_form = name.removeprefix("data.") in (*FORM, "fps", "shards") or name.endswith((" masks", " actions"))
         return bool(compared) and is_imported and not is_form
 
     own = {name: value for name, value in settings.items() if not is_origin(name)}
