@@ -13,14 +13,13 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import hashlib
+import itertools
 import json
 import math
 import random
 import sys
 import time
-import zlib
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
@@ -38,22 +37,29 @@ from common.cli import (
     read_json,
     require_room,
     write_arrays,
+    write_json,
 )
+from common.sim.base import VERSION
 from common.sim.distractors import DistractorConfig, check_clips, davis_clips
-from common.sim.envs import DistractingEnv, make_env, register, stack_rows
+from common.sim.envs import DistractingEnv, make_env, register
+from common.sim.episodes import SPLITS, baseline_scores, episode_seed, play
 from common.sim.experts import Expert, expert_for
+from common.sim.preview import preview
 from common.sim.rendering import Quality
+from common.sim.replay import check_resume
 from common.starter import starter_settings
 from common.system import cpu_count
-from common.tasks import TASKS, get_task, is_meta_world
+from common.tasks import TASKS, get_task, has_own_expert, is_meta_world
 
-SPLITS = ("train", "test")
 TIMED_STEPS = 5
 MAX_SHARDS = 100_000  # of a split, since a shard's number has five digits
+SHARD_NAME = "[0-9]" * 5 + ".h5"
 NEVER_KEPT = ("env", "seed", "renders")  # a command that resumes a dataset must repeat these
 CODE = ("expert", "env_module")  # they may name code, which runs only if the command itself names it
 OMITTED_IF_OFF = ("action_noise", "noise_correlation", "pushes", "seed", "laptop", "starter")  # from meta.json
-OMITTED_IF_OFF += ("env_module", "camera", "agent")
+OMITTED_IF_OFF += ("env_module", "camera", "agent", "action_repeat")
+# What meta.json records when a dataset is begun, and keeps from then on. Only earlier releases wrote the digests.
+RECORDED_ONCE = ("simulator_version", "baselines", "expert_sha256", "env_module_sha256")
 
 # What each preset changes, on Meta-World (dmw), and on the Control Suite (dcs) and all other tasks.
 SIZES = ("train_transitions", "test_transitions", "shard_transitions")
@@ -137,9 +143,12 @@ class Args:
     env_module: str | None = None
     """FILE.py or module that registers your own Gymnasium environment"""
     camera: tuple[str, ...] = ()
-    """name or number of a camera; beyond the Control Suite also X Y Z DISTANCE AZIMUTH ELEVATION; empty: the task's"""
+    """name or number of a camera; beyond the Control Suite also X Y Z DISTANCE AZIMUTH ELEVATION, or a BODY to follow
+    in place of X Y Z; empty: the task's"""
     agent: tuple[str, ...] = ()
     """bodies of the agent, with all that they carry; empty: those that actuators move, and what they are mounted on"""
+    action_repeat: int = 1
+    """steps of the task for which each action is held, also in rollouts; together they are one transition"""
 
     def __post_init__(self) -> None:
         if self.quick + self.laptop + self.starter > 1:
@@ -189,7 +198,7 @@ def with_begun_settings(args: Args, chosen: Collection[str]) -> Args:
     if "train_transitions" not in begun or any(begun.get(name, False) != getattr(args, name) for name in DATA_PRESETS):
         return args
     differing = [name for name, value in settings_of(args).items() if begun.get(name, value) != value]
-    named = {*NEVER_KEPT, *chosen, "env_module", *(f"{name}_sha256" for name in CODE)}
+    named = {*NEVER_KEPT, *chosen, "env_module"}
     named |= {"expert"} if str(begun.get("expert")).endswith(".py") else set()
     kept = {name: begun[name] for name in differing if name not in named}
     if kept:
@@ -211,11 +220,11 @@ def settings_of(args: Args) -> dict[str, Any]:
     settings = {name: value for name, value in asdict(args).items() if name not in ("data_dir", "workers", "check")}
     if not args.action_noise:
         settings["noise_correlation"] = 0.0
-    for name in CODE:  # a file is known by its content, wherever it lies
+    for name in CODE:  # a file may lie anywhere; a replay tells whether it is still the same
         if (path := Path(settings[name] or "")).suffix == ".py":
             if not path.is_file():
                 raise UserError(f"--{name.replace('_', '-')} {path}: there is no such file")
-            settings |= {name: path.name, f"{name}_sha256": hashlib.sha256(path.read_bytes()).hexdigest()}
+            settings[name] = path.name
     return json.loads(json.dumps(settings, default=str))
 
 
@@ -227,7 +236,6 @@ def require_same_flags(args: Args) -> None:
     if "train_transitions" not in meta:
         raise UserError(f"{folder} holds an imported or converted dataset; take {way_out}")
     old = {name: meta.get(name, value) for name, value in settings_of(defaults(args.env, args.quick)).items()}
-    old |= {f"{name}_sha256": meta[f"{name}_sha256"] for name in CODE if f"{name}_sha256" in meta}
     if old == new:
         return
     flags = [f"--{name}" for name in DATA_PRESETS if old[name]]
@@ -241,18 +249,12 @@ def require_same_flags(args: Args) -> None:
     raise UserError(f"{folder} was begun with {cause}. Resume it with `{resume}`, take {way_out}")
 
 
-def ar1_noise(seed: int, deviation: float, correlation: float, size: int) -> Iterator[np.ndarray]:
-    """An endless Gaussian AR(1) process: every step has the standard deviation `deviation`."""
-    generator = np.random.default_rng([seed, 0xAC7])  # apart from the environment's random numbers
-    noise = generator.normal(0, deviation, size)
-    while True:
-        yield noise
-        noise = correlation * noise + math.sqrt(1 - correlation**2) * generator.normal(0, deviation, size)
+def first_shard(folder: Path) -> Path | None:
+    return min(folder.glob(f"*/{SHARD_NAME}"), default=None)
 
 
-@functools.cache
-def make_player(args: Args, split: str) -> tuple[DistractingEnv, Expert]:
-    """The environment and the expert; a worker keeps them from one file to the next."""
+def env_of(args: Args, **options: Any) -> DistractingEnv:
+    """The dataset's environment. options: further fields of `DistractingEnv`, or other values."""
     distractors = DistractorConfig(
         backgrounds=args.backgrounds,
         davis_dir=args.davis_dir,
@@ -260,48 +262,23 @@ def make_player(args: Args, split: str) -> tuple[DistractingEnv, Expert]:
         camera_scale=args.camera_scale,
         color_scale=args.color_scale,
     )
-    env = make_env(
-        args.env,
-        args.env_module,
-        split=split,
-        renders=args.renders,
-        quality=args.quality,
-        distractors=distractors,
-        image_size=args.image_size,
-        max_steps=args.episode_length,
-        pushes=args.pushes,
-        camera=args.camera,
-        agent=args.agent,
-        at_most=True,  # `main` refuses a --num-videos of the user's that is not met
-    )
+    meta = args.folder / "meta.json"
+    is_bound = meta.exists() and first_shard(args.folder)
+    names = ("renders", "quality", "image_size", "pushes", "camera", "agent", "action_repeat")
+    own = {name: getattr(args, name) for name in names} | {
+        "distractors": distractors,
+        "max_steps": args.episode_length,
+        "version": read_json(meta).get("simulator_version", 1) if is_bound else VERSION,
+        "at_most": True,  # `main` refuses a --num-videos of the user's that is not met
+    }
+    return make_env(args.env, args.env_module, **own | options)
+
+
+@functools.cache
+def make_player(args: Args, split: str) -> tuple[DistractingEnv, Expert]:
+    """The environment and the expert; a worker keeps them from one file to the next."""
+    env = env_of(args, split=split)
     return env, expert_for(env, args.expert, args.expert_dir)
-
-
-def play(
-    env: DistractingEnv, expert: Expert, seed: int, action_noise: float = 0.0, noise_correlation: float = 0.0
-) -> dict[str, np.ndarray]:
-    """An episode of L steps as arrays (L + 1, ...): a row is a frame and the step from it, the last one has none.
-
-    `success` is true on the last step of an episode that ends solved.
-    And the number of the clip behind it, `background` (1,); -1 without a distractor render.
-    """
-    observation, info = env.reset(seed=seed)
-    if hasattr(expert, "reset"):
-        expert.reset(seed)
-    noise = ar1_noise(seed, action_noise, noise_correlation, env.action_space.shape[0])
-    rows: list[dict[str, Any]] = []
-    ended = False
-    while not ended:
-        action = expert(observation["state"])
-        if action_noise:  # clipped first too, or an action far beyond its limit would hide the noise
-            action = (action.clip(-1, 1) + next(noise)).clip(-1, 1).astype(np.float32)
-        following, reward, terminated, truncated, outcome = env.step(action)
-        ended = terminated or truncated
-        success = ended and outcome.get("success", False)
-        rows.append(observation | {"action": action, "reward": np.float32(reward), "success": success})
-        observation = following
-    rows.append(observation | {"action": np.full_like(action, np.nan), "reward": np.float32(0), "success": False})
-    return stack_rows(rows) | {"background": np.array([info.get("background", -1)])}
 
 
 def make_shard(args: Args, split: str, path: Path, wanted: int) -> None:
@@ -312,10 +289,7 @@ def make_shard(args: Args, split: str, path: Path, wanted: int) -> None:
     episodes: list[dict[str, np.ndarray]] = []
     starts = [0]
     while starts[-1] - len(episodes) < wanted:  # an episode has one frame more than transitions
-        key = [zlib.crc32(args.env.encode()), SPLITS.index(split), int(path.stem), len(episodes)]
-        key += [args.seed] if args.seed else []  # seed 0 gives the episodes of datasets that record no seed
-        # 64 bits: with 32, one set in a hundred would have an episode twice.
-        seed = int(np.random.SeedSequence(key).generate_state(1, np.uint64)[0])
+        seed = episode_seed(args.env, split, int(path.stem), len(episodes), args.seed)
         episodes.append(play(env, expert, seed, args.action_noise, args.noise_correlation))
         starts.append(starts[-1] + len(episodes[-1]["action"]))
     # `pop` frees each episode's part as soon as it is copied.
@@ -338,11 +312,51 @@ def seconds_per_step(env: DistractingEnv, expert: Expert) -> float:
     return float(np.median(seconds))
 
 
-def try_players(args: Args) -> tuple[float, str, dict[str, Any]]:
-    """The time of a step, the renderer, and what meta.json says of actions and clips. Prints the agent and the camera.
+def preview_task(args: Args) -> list[str]:
+    """The warnings on a few of the dataset's episodes, which are drawn quickly. UserError for what is worse."""
+    clip = DistractorConfig("synthetic", num_videos=1, camera_scale=args.camera_scale, color_scale=args.color_scale)
+    quality = "draft" if args.quality == "draft" else "fast"
+    seeds = (episode_seed(args.env, split, 0, number, args.seed) for number in itertools.count() for split in SPLITS)
+    make_expert = functools.partial(expert_for, name=args.expert, expert_dir=args.expert_dir)
+    noise = args.action_noise, args.noise_correlation
+    with (
+        env_of(args, renders=()) as physics,
+        env_of(args, renders=("clean", "distractor"), distractors=clip, quality=quality) as drawn,
+    ):
+        return preview(physics, drawn, make_expert, seeds, noise, needs_distractor="distractor" in args.renders)
 
-    What is missing shows here, or is downloaded once.
+
+def check_task(args: Args, has_work: bool) -> dict[str, Any]:
+    """Refuses a task that has changed since its first shard, or that would give a useless dataset.
+
+    Returns what a new meta.json records once. The built-in tasks with their own experts and cameras need no preview.
     """
+    shard, is_own = first_shard(args.folder), args.env not in TASKS or has_own_expert(vars(args))
+    is_changed = is_own or bool(args.camera or args.agent)
+    if shard:
+        check_resume(shard, args.env_module, args.expert, args.expert_dir)
+    try:
+        for warning in preview_task(args) if is_changed and has_work else ():
+            print(f"warning: {warning}", flush=True)
+    except UserError as error:
+        if not shard:
+            raise
+        anew = "begin anew in another --data-dir, where this release may also draw it better"
+        raise UserError(f"{error}. {args.folder} keeps the way in which it was begun, so {anew}") from error
+    recorded: dict[str, Any] = {"simulator_version": VERSION} if is_changed and not shard else {}
+    if is_own and not shard:
+        with env_of(args, renders=(), pushes=0.0) as env:
+            recorded["baselines"] = baseline_scores(env, args.seed)
+    return recorded
+
+
+def try_players(args: Args, has_work: bool) -> tuple[float, str, dict[str, Any]]:
+    """The time of a step, the renderer, and what meta.json says beside the flags. Prints the agent and the camera.
+
+    What is missing or wrong shows here, or is downloaded once.
+    """
+    print(make_player(args, "train")[0].describe(), flush=True)
+    recorded = check_task(args, has_work)
     clips = {}
     for split in SPLITS:
         env, expert = make_player(args, split)
@@ -351,10 +365,9 @@ def try_players(args: Args) -> tuple[float, str, dict[str, Any]]:
             step_seconds = seconds_per_step(env, expert)
             renderer = env.renderer
         clips[split] = [clip.name for clip in env.clips]
-    print(env.describe(), flush=True)
     low, high = env.action_range.tolist()
     actions = {"action_dim": len(low)} | ({"action_low": low, "action_high": high} if env.is_scaled else {})
-    return step_seconds, renderer, actions | {"clips": clips}
+    return step_seconds, renderer, actions | {"clips": clips} | recorded
 
 
 def gigabytes_of(args: Args, transitions: int) -> float:
@@ -388,7 +401,7 @@ def plan_shards(args: Args) -> tuple[dict[str, int], list[tuple[Args, str, Path,
     totals = {"train": args.train_transitions, "test": args.test_transitions}
     counts = {split: math.ceil(totals[split] / args.shard_transitions) for split in SPLITS}
     lengths = {split: math.ceil(totals[split] / counts[split]) for split in SPLITS}
-    made = {split: len([*(args.folder / split).glob("[0-9]" * 5 + ".h5")]) for split in SPLITS}
+    made = {split: len([*(args.folder / split).glob(SHARD_NAME)]) for split in SPLITS}
     gigabytes = gigabytes_of(args, sum(max(counts[split] - made[split], 0) * lengths[split] for split in SPLITS))
     require_room(args.folder, gigabytes * 1e9, "make room, take another --data-dir, or lower --train-transitions")
     if max(counts.values()) > MAX_SHARDS:
@@ -403,7 +416,7 @@ def plan_shards(args: Args) -> tuple[dict[str, int], list[tuple[Args, str, Path,
 def summarize(args: Args) -> None:
     """Draws episodes of the finished dataset, and prints the size and the expert's return of each split."""
     from common.data import Dataset  # only here: they import torch, which no worker needs
-    from common.pictures import contact_sheet
+    from common.pictures import episode_strips
 
     arrays = Dataset(args.data_dir, args.env, "test", render=args.renders[0]).shards[0]
     masks = "gt+object" if f"{args.renders[0]}/object" in arrays else "gt"
@@ -412,13 +425,16 @@ def summarize(args: Args) -> None:
         for split in SPLITS
         for render in args.renders
     ]
-    contact_sheet(args.folder / "episodes.png", *datasets)
+    episode_strips(args.folder / "episodes.png", *datasets)
     for dataset in datasets[:: len(args.renders)]:
         returns = np.add.reduceat(dataset.load("reward"), dataset.episode_start[:-1])
         outcome = f"return {returns.mean():.1f} +- {returns.std():.1f}"
         if is_meta_world(args.env) or dataset.load("success").any():
             outcome += f", success rate {dataset.load('success').sum() / len(returns):.2f}"
         print(f"{dataset.folder}: {len(dataset.transitions):,} transitions in {len(returns):,} episodes, {outcome}")
+    for policy, scores in datasets[0].meta.get("baselines", {}).items():
+        success = f", success rate {scores['success_rate']:.2f}" if dataset.load("success").any() else ""
+        print(f"{policy.replace('_', ' ')}: return {scores['return']:.1f}{success}")
     print(f"Look at {args.folder / 'episodes.png'}")
 
 
@@ -438,12 +454,15 @@ def main(args: Args, given: Collection[str] = ()) -> None:
         print("warning: --noise-correlation has no effect without --action-noise")
     if args.check:
         return
-    settings = {name: value for name, value in settings_of(args).items() if value or name not in OMITTED_IF_OFF}
+    if not is_begun and "episode_length" not in chosen:
+        args = replace(args, episode_length=min(args.episode_length, get_task(args.env).steps(args.action_repeat)))
+    off = {name: settings_of(Args())[name] for name in OMITTED_IF_OFF}
+    settings = {name: value for name, value in settings_of(args).items() if name not in off or value != off[name]}
     shards, jobs = plan_shards(args)
     if args.starter:
         begin_starter(args)
 
-    step_seconds, renderer, described = in_worker(try_players, args, flag="--workers")
+    step_seconds, renderer, described = in_worker(try_players, args, bool(jobs), flag="--workers")
     for split, names in described["clips"].items():
         if 0 < len(names) < (args.num_videos or 0):
             if "num_videos" in chosen:
@@ -452,7 +471,12 @@ def main(args: Args, given: Collection[str] = ()) -> None:
             print(f"The {split} split gets all its {len(names)} clips; the preset takes up to {args.num_videos}")
     settings |= described | {"shards": shards}
     remedy = f"Repeat them to resume, take another --data-dir, or delete {args.folder}."
-    keep_settings(args.folder / "meta.json", settings, remedy, settings_of(defaults(args.env, args.quick)))
+    meta = args.folder / "meta.json"
+    if is_begun and not first_shard(args.folder):  # the flags are the same, but the task may have been corrected
+        write_json(meta, settings)
+    elif meta.exists():  # another machine may have begun it meanwhile
+        settings |= {name: value for name, value in read_json(meta).items() if name in RECORDED_ONCE}
+    keep_settings(meta, settings, remedy, settings_of(defaults(args.env, args.quick)))
     if jobs:
         workers, seconds = min(args.workers, cpu_count(), len(jobs)), [job[-1] * step_seconds for job in jobs]
         print(

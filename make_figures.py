@@ -107,7 +107,7 @@ class Page:
 
 def add_tables(page: Page, runs: pd.DataFrame) -> None:
     """The main table, which averages over each suite's tasks, and a table for each metric, suite and render."""
-    values = tables.values_of(runs, list(tables.METRICS), with_means=True)
+    values = tables.values_of(tables.with_trivial_policies(runs), list(tables.METRICS), with_means=True)
     performance = next(
         (name for name in ("score", "success_rate", "return", "open_loop") if values.metric.eq(name).any()), ""
     )

@@ -57,7 +57,7 @@ def repeat_shard(source: Dataset, data_dir: Path, count: int, copy: Callable[[Pa
     for split, shards in counts.items():
         (folder / split).mkdir(parents=True)
         for number in range(shards):
-            copy(source.folder / "00000.h5", folder / split / f"{number:05d}.h5")
+            copy(source.folder.with_name(split) / "00000.h5", folder / split / f"{number:05d}.h5")
     meta = {name: value for name, value in source.meta.items() if name not in DATA_PRESETS}
     write_json(folder / "meta.json", meta | {"shards": counts})
 

@@ -257,10 +257,12 @@ def check(train_set: Dataset, test_set: Dataset, args: Any, needs_labels: bool =
 
 
 def check_rollouts(test_set: Dataset, args: Any) -> None:
-    """UserError if clips or OpenGL are missing. Prints the renderer."""
-    from common.sim.envs import try_env  # only here: it imports the simulators
+    """UserError if clips or OpenGL are missing, or the environment is no longer the dataset's. Prints the renderer."""
+    from common.sim.replay import try_rollouts  # only here: it imports the simulators
 
-    print(f"Rollouts render with {in_worker(try_env, env_maker(test_set, args))}", flush=True)
+    folder = test_set.folder.parent if test_set.shards else None  # evaluate.py also works without the dataset
+    renderer = in_worker(try_rollouts, env_maker(test_set, args), folder, getattr(args, "env_module", None))
+    print(f"Rollouts render with {renderer}", flush=True)
 
 
 @contextlib.contextmanager
@@ -317,6 +319,10 @@ def rollout(
     from common.intervals import mean_interval, rate_interval  # only here: SciPy and PyAV are slow to import
     from common.video import write_video
 
+    if test_set.meta.get("env_module") and test_set.shards:  # it may have been edited during training
+        from common.sim.replay import check_environment
+
+        in_worker(check_environment, test_set.folder.parent, getattr(args, "env_module", None))
     make = partial(call_in_worker, env_maker(test_set, args), os.getpid())
     name = f"{test_set.render}/observation"
     count, num_envs = args.eval_episodes, min(args.eval_envs, args.eval_episodes)
@@ -353,7 +359,18 @@ def rollout(
     if has_success:
         result["success_rate"] = float(np.mean(successes[:count]))
         result["success_rate_ci95"] = rate_interval(successes[:count])
-    return result | normalised(result, test_set, args.eval_steps)
+    return result | normalised(result, test_set, args.eval_steps) | baselines(result, test_set, args.eval_steps)
+
+
+def baselines(result: dict[str, Any], test_set: Dataset, steps: int | None) -> dict[str, float | None]:
+    """The result's scores for zero and for random actions, if the dataset has them for episodes of this length."""
+    if (steps or rollout_steps(test_set.env, test_set.meta)) != test_set.meta["episode_length"]:
+        return {}
+    metrics = {}
+    for policy, stored in test_set.meta.get("baselines", {}).items():
+        scores = {name: value for name, value in stored.items() if name in result}
+        metrics |= {f"{policy}_{name}": value for name, value in (scores | normalised(scores, test_set, steps)).items()}
+    return metrics
 
 
 def normalised(result: dict[str, Any], test_set: Dataset, steps: int | None) -> dict[str, float | None]:

@@ -90,6 +90,7 @@ TOOL_RANGES = by_name(
     # Simulated data
     ("train_transitions test_transitions shard_transitions episode_length max_transitions", COUNT),
     ("image_size size", FRAME_SIZE),
+    ("action_repeat", Range(1, 1000)),
     ("num_videos", Range(0, 100_000)),
     ("camera_scale color_scale strength", FRACTION),
     ("action_noise pushes", NOT_NEGATIVE),

@@ -29,6 +29,10 @@ class Task:
     floor_alpha: float = 0.3
     """opacity of the floor in the distractor render, so that the background shows through"""
 
+    def steps(self, action_repeat: int = 1) -> int:
+        """The transitions of a whole episode in which each action is repeated so many times."""
+        return -(-self.max_steps // action_repeat)
+
     def paper_score(self, rollouts: Mapping[str, Any]) -> float | None:
         """A policy's score as the paper's tables have it: the return over the expert's, or the success rate itself."""
         if self.expert_score is None:
@@ -45,6 +49,8 @@ def _dmw(name: str, score: float | None = None, variance: float | None = None) -
     return Task(name, "dmw", 500, 128, score, variance)
 
 
+# The policies whose scores the dataset of an own task records in `baselines`, as the floor of every other score.
+TRIVIAL_POLICIES = ("zero_actions", "random_actions")
 FLOOR_ALPHA = {"cheetah": 1.0, "walker": 1.0, "hopper": 1.0, "reacher": 0.0}  # as in the Distracting Control Suite
 # The Control Suite's other tasks. They are listed so that a name is known without importing the simulators.
 OTHER_DCS = """
@@ -113,12 +119,12 @@ def get_task(name: str) -> Task:
 
 def has_own_expert(meta: Mapping[str, Any]) -> bool:
     """Whether make_dataset.py played a user's file or random actions, as it must on a task that TASKS lacks."""
-    return meta.get("expert") == "random" or "expert_sha256" in meta
+    return meta.get("expert") == "random" or str(meta.get("expert")).endswith(".py")
 
 
 def rollout_steps(env: str, meta: Mapping[str, Any]) -> int:
     """The usual length of a rollout: the paper's, or else that of the expert to which its score is relative."""
-    return TASKS[env].max_steps if env in TASKS else meta["episode_length"]
+    return TASKS[env].steps(meta.get("action_repeat", 1)) if env in TASKS else meta["episode_length"]
 
 
 def is_meta_world(name: str) -> bool:
@@ -133,10 +139,13 @@ def has_paper_episodes(env: str, meta: Mapping[str, Any]) -> bool:
     """
     if meta.get("action_noise") or meta.get("pushes") or meta.get("expert") == "play" or has_own_expert(meta):
         return False
+    if meta.get("action_repeat", 1) > 1:
+        return False
     task = TASKS[env]
     return task.suite == "dmw" or meta.get("episode_length", task.max_steps) == task.max_steps
 
 
 def needs_paper_episodes(env: str, meta: Mapping[str, Any]) -> bool:
     """Whether a probe must render episodes of its own to compare with the paper. It can on the Control Suite."""
-    return env in TASKS and TASKS[env].suite == "dcs" and not has_paper_episodes(env, meta)
+    is_comparable = env in TASKS and TASKS[env].suite == "dcs" and meta.get("action_repeat", 1) == 1
+    return is_comparable and not has_paper_episodes(env, meta)

@@ -131,7 +131,8 @@ def render_shards(
 
     per_shard = -(-count // sum(SHARDS.values()))
     settings = {name: meta[name] for name in SETTINGS} | {"renders": [render], "shards": SHARDS, "per_shard": per_shard}
-    settings |= {name: meta[name] for name in ("camera", "agent") if name in meta} | ({"now": now} if now > NOW else {})
+    settings |= {name: meta[name] for name in ("camera", "agent", "action_repeat") if name in meta}
+    settings |= {"now": now} if now > NOW else {}
     clips_of = {"test": "test", "train": kind.train_clips}
     with contextlib.ExitStack() as stack:
         envs = {

@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from common.tasks import TRIVIAL_POLICIES
+
 SCORES = {"success_rate": ("success rate", ".0%"), "return": ("return", ".0f"), "open_loop": ("open-loop NMSE", ".3f")}
 FILES = {
     "policy-*.mp4": "the policy's first episodes",
@@ -32,8 +34,23 @@ def describe_score(metrics: Any) -> str | None:
                 text += f" (95% CI {interval[0]:{style}} to {interval[1]:{style}})"
             if (relative := number(metrics, "normalised_data")) is not None:
                 text += f", {relative:.2f} of the dataset's expert"
+            for policy in TRIVIAL_POLICIES:
+                if (floor := number(metrics, f"{policy}_{name}")) is not None:
+                    relative = number(metrics, f"{policy}_normalised_data")
+                    text += f"; {policy.replace('_', ' ')} get {floor:{style}}"
+                    text += "" if relative is None else f" ({relative:.2f})"
             return text
     return None
+
+
+def nmse_warning(trained: object) -> str | None:
+    """What to say if the linear probe of a trained model is worse than chance."""
+    if (nmse := number(trained, "nmse")) is None or not nmse > 1:
+        return None
+    return (
+        "the NMSE is above 1, so z predicts the test actions worse than their mean does; check the masks and "
+        "episodes.png, and train longer or on more episodes"
+    )
 
 
 def closing_lines(folder: Path, result: dict[str, Any]) -> Iterator[str]:
@@ -42,6 +59,8 @@ def closing_lines(folder: Path, result: dict[str, Any]) -> Iterator[str]:
         untrained = number(result.get("untrained"), "nmse")
         control = "" if untrained is None else f", against {untrained:.3f} untrained"
         yield f"Linear-probe NMSE: {nmse:.3f}{control} (0 is perfect, and 1 is chance)"
+    if warning := nmse_warning(result.get("trained")):
+        yield f"warning: {warning}"
     for name, metrics in result.items():
         if (match := re.fullmatch(r"policy-(\d+)", name)) and (score := describe_score(metrics)):
             yield f"Policy from {int(match[1]):,} labels: {score}"

@@ -3,26 +3,43 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any, NoReturn
+from typing import Any, ClassVar, NamedTuple, NoReturn
 
 import gymnasium
 import numpy as np
 
 from common.cli import UserError
 from common.sim import scene
+from common.sim.assets import Assets
 from common.sim.distractors import BackgroundPlayer, Clip, DistractorConfig, load_clips
-from common.sim.rendering import Offscreen, Quality, mujoco
+from common.sim.rendering import Offscreen, Quality
 from common.tasks import Task
 
-GEOM, SITE, SKIN = (getattr(mujoco.mjtObj, f"mjOBJ_{name}").value for name in ("GEOM", "SITE", "SKIN"))
+# A dataset of an own task records this as `simulator_version`, and is resumed and rolled out as it was made.
+# 1: the user's code gets seeds of 64 bits, the global generators are not seeded, the only following camera is `track`,
+# back faces and translucent things hide what lies behind them, and a camera's walk may end on the floor. The paper's
+# tasks are the same in both versions.
+VERSION = 2
+OPAQUE = 0.8  # the opacity from which a thing hides what lies behind it
 Step = tuple[Any, float, bool, bool, dict[str, Any]]  # state, reward, terminated, truncated, info
+
+
+class Segments(NamedTuple):
+    """What each pixel shows, as the number of a segment; 0 is the sky. Veils are translucent, and not the agent."""
+
+    front: np.ndarray  # (H, W): the nearest thing
+    solid: np.ndarray  # (H, W): the nearest thing that is no veil
+    masked: np.ndarray  # (H, W): as `solid`, but with objects that are veils, unless the agent is behind them
+    objects: list[tuple[int, int]]  # the (mjtObj, id) of each segment
+    bodies: np.ndarray  # the body of each segment
+    veils: dict[int, float]  # the opacity of each segment that is a veil
 
 
 def flatten(state: Any) -> np.ndarray:
     """A state as a vector. The entries of a dict are in alphabetical order of their keys, as the experts expect."""
     if isinstance(state, dict):
         state = tuple(state[key] for key in sorted(state))
-    return np.concatenate([*map(flatten, state)]) if isinstance(state, tuple) else np.ravel(state).astype(np.float32)
+    return np.concatenate([*map(flatten, state)]) if isinstance(state, tuple) else np.array(state, np.float32).ravel()
 
 
 @dataclass(eq=False, repr=False)
@@ -53,6 +70,10 @@ class DistractingEnv(gymnasium.Env):
     pushes: float = 0.0
     camera: tuple[str, ...] = ()  # this and the next: see the flags of make_dataset.py
     agent: tuple[str, ...] = ()
+    action_repeat: int = 1  # steps of the task in one of ours, whose rewards are added up
+    version: int = VERSION
+
+    _changing_assets: ClassVar[tuple[str, ...]] = ()  # the kinds of `Assets` that the suite's tasks may change
 
     # A suite's `_load` sets these.
     model: Any = field(init=False)  # MuJoCo's, to be read only
@@ -63,19 +84,22 @@ class DistractingEnv(gymnasium.Env):
 
     def __post_init__(self) -> None:
         self.size = self.image_size or self.task.image_size
-        self.max_steps = self.max_steps or self.task.max_steps
+        self.max_steps = self.max_steps or self.task.steps(self.action_repeat)
         self._offscreen: Any = None
         self._moving: list[Any] = []  # what has to `step` with the physics
         self._steps = 0
+        self.hidden_bodies: list[int] = []  # opaque mocap bodies that are taken for markers, and not drawn
+        self._sees_through = self.version > 1 and self.task.suite != "dmw"
         state_dim = self._load()
+        self.step_seconds *= self.action_repeat
         self._agent_bodies = scene.agent_bodies(self.model, self.agent)
-        # What is not welded to the world can be moved. Many such bodies have no joint of their own, only their parent.
-        self._object_bodies = (self.model.body_weldid != 0) & ~self._agent_bodies
+        self.object_bodies = scene.physical_bodies(self.model) & ~self._agent_bodies
+        self._owners = scene.owners(self.model, self._agent_bodies, self.object_bodies)
         self._distracting = "distractor" in self.renders
         self.clips: list[Clip] = []
         if self._distracting:
             self.clips = load_clips(self.distractors, self.task, self.split, self.size, self.listed, self.at_most)
-        kinds = {"mask": self._agent_bodies, "object": self._object_bodies}
+        kinds = {"mask": self._agent_bodies, "object": self.object_bodies}
         self._masked = {name: bodies for name, bodies in kinds.items() if self.masks and bodies.any()}
         shape = (self.size, self.size)
         spaces: dict[str, gymnasium.Space] = {"state": gymnasium.spaces.Box(-np.inf, np.inf, (state_dim,), np.float32)}
@@ -116,7 +140,7 @@ class DistractingEnv(gymnasium.Env):
         return self._offscreen.renderer if self.renders else "nothing"
 
     def describe(self) -> str:
-        agent, objects = (scene.body_names(self.model, each) for each in (self._agent_bodies, self._object_bodies))
+        agent, objects = (scene.body_names(self.model, each) for each in (self._agent_bodies, self.object_bodies))
         return f"--agent: {agent} (objects: {objects}); --camera: {scene.describe_camera(self.model, self.view)}"
 
     def reset(self, *, seed: int | None = None, options: dict | None = None) -> tuple[dict[str, np.ndarray], dict]:
@@ -128,8 +152,10 @@ class DistractingEnv(gymnasium.Env):
         self.state = self._reset_physics(physics)  # as the task's own policies take it, so it may be a dict
         self._steps = 0
         if self.renders:
-            self._offscreen = self._offscreen or self._make_offscreen()
-            self._offscreen.thread.call(self._offscreen.update_terrain)
+            if not self._offscreen:
+                self._offscreen = self._make_offscreen()
+                self._assets = Assets(self.model, self._offscreen.contexts.values(), self._changing_assets)
+            self._offscreen.thread.call(lambda: self._assets.upload(self._assets.large))
         info: dict[str, Any] = {}
         if self._distracting:
             self._player = BackgroundPlayer(self.clips, np.random.default_rng(background))
@@ -148,32 +174,50 @@ class DistractingEnv(gymnasium.Env):
         action, (low, high) = np.clip(action, -1, 1), self.action_range
         if self.is_scaled:
             action = (high + low) / 2 + (high - low) / 2 * action
-        self.state, reward, terminated, truncated, info = self._step_physics(action)
+        total = 0.0
+        for _ in range(self.action_repeat):
+            self.state, reward, terminated, truncated, info = self._step_physics(action)
+            total += float(reward)
+            if terminated or truncated:
+                break
         self._steps += 1
         for distractor in self._moving:
             distractor.step()
         assert self.max_steps
-        return self._observe(draw), float(reward), terminated, truncated or self._steps >= self.max_steps, info
+        truncated = truncated or self._steps >= self.max_steps
+        if self._offscreen and (terminated or truncated):
+            self._assets.require_large_unchanged()
+        return self._observe(draw), total, terminated, truncated, info
 
     def _observe(self, draw: bool = True) -> dict[str, np.ndarray]:
         return {"state": flatten(self.state)} | (self._render() if self._offscreen and draw else {})
 
     def _render(self) -> dict[str, np.ndarray]:
-        return self._offscreen.thread.call(self._draw)
+        def draw() -> dict[str, np.ndarray]:
+            self._assets.upload(self._assets.small)
+            return self._draw()
 
-    def _belong(self, objects: list[tuple[int, int]], wanted: np.ndarray) -> np.ndarray:
-        """Which segments of `Offscreen.draw_segments` are the `wanted` bodies, bool (bodies,): bool (segments,).
+        return self._offscreen.thread.call(draw)
 
-        Sites on the agent (coloured balls in the robot's fingers) hide pixels of its geoms, so they count. Goal markers
-        are sites too, of another body.
-        """
-        model = self.model
-        owners = {GEOM: model.geom_bodyid, SITE: model.site_bodyid, SKIN: model.skin_bonebodyid[model.skin_boneadr]}
-        is_wanted = {kind: wanted[bodies] for kind, bodies in owners.items()}
-        return np.array([kind in is_wanted and is_wanted[kind][number] for kind, number in objects], bool)
+    def inspect(self) -> tuple[dict[str, np.ndarray], Segments]:
+        """The frames and masks of the current state, and its segments through the task's camera; needs `masks`."""
+        return self._render(), self._offscreen.thread.call(self._draw_segments)
 
-    def _masks(self, segments: np.ndarray, objects: list[tuple[int, int]]) -> dict[str, np.ndarray]:
-        return {name: self._belong(objects, bodies).take(segments) for name, bodies in self._masked.items()}
+    def _draw_segments(self) -> Segments:
+        front, objects = self._offscreen.draw_segments()
+        bodies = np.array([self._owners[kind][number] if kind in self._owners else 0 for kind, number in objects])
+        if self._sees_through:
+            opacities, is_agent = self._offscreen.opacities(), self._agent_bodies[bodies]
+            is_veil = (opacities < OPAQUE) & ~is_agent
+            if is_veil.take(front).any():
+                veils = {int(segment): opacities[segment] for segment in np.flatnonzero(is_veil)}
+                solid, _ = self._offscreen.draw_segments(without=veils)
+                masked = np.where(self.object_bodies[bodies][front] & ~is_agent[solid], front, solid)
+                return Segments(front, solid, masked, objects, bodies, veils)
+        return Segments(front, front, front, objects, bodies, {})
+
+    def _masks(self, segments: Segments) -> dict[str, np.ndarray]:
+        return {name: wanted[segments.bodies].take(segments.masked) for name, wanted in self._masked.items()}
 
     def close(self) -> None:
         if self._offscreen:

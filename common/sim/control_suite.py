@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import ctypes
 import importlib
+from collections.abc import Mapping
 from types import SimpleNamespace
+from typing import Any
 
 import cv2
 import numpy as np
@@ -22,9 +24,38 @@ CAMERAS = {"quadruped": "y", "dog": "y-axis"}  # their first one is far away, or
 LEVEL = np.array([(1, 0, 0), (0, 0, -1), (0, 1, 0)])  # the rotation of an upright camera that looks along y
 
 
+class NamedState(np.ndarray):
+    """A state as the vector of `flatten`, which can also be read as dm_control's dict: by name, and in its order."""
+
+    observations: Mapping[str, Any] = {}
+
+    @classmethod
+    def of(cls, observations: Mapping[str, Any]) -> NamedState:
+        state = flatten(observations).view(cls)
+        state.observations = observations
+        return state
+
+    def __getitem__(self, key: Any) -> Any:
+        return self.observations[key] if isinstance(key, str) else self.view(np.ndarray)[key]
+
+    def __array_wrap__(self, array: Any, context: Any = None, return_scalar: bool = False) -> Any:
+        """What is computed from a state is a plain array or number."""
+        return array[()] if return_scalar else array
+
+    def keys(self) -> Any:
+        return self.observations.keys()
+
+    def values(self) -> Any:
+        return self.observations.values()
+
+    def items(self) -> Any:
+        return self.observations.items()
+
+
 class DCSEnv(DistractingEnv):
     """A task of the Distracting Control Suite. Use `make_env`."""
 
+    _changing_assets = ("hfield",)
     # The world's direction of each face of the skybox, in OpenGL's order.
     _FACES = np.array([(1, 0, 0), (-1, 0, 0), (0, 0, 1), (0, 0, -1), (0, -1, 0), (0, 1, 0)])
     _FACE_LEADS = (_FACES[None] - _FACES[:, None]).astype(float)  # (faces, other faces, 3)
@@ -52,7 +83,7 @@ class DCSEnv(DistractingEnv):
     def _reset_physics(self, seed: np.random.SeedSequence) -> np.ndarray:
         self._env.task._random = np.random.RandomState(np.random.MT19937(seed))
         self._push_rng = np.random.default_rng(seed.spawn(1)[0])
-        return flatten(self._env.reset().observation)
+        return NamedState.of(self._env.reset().observation)
 
     def _step_physics(self, action: np.ndarray) -> Step:
         if self.pushes and self._push_rng.random() < PUSH_PROBABILITY:
@@ -62,7 +93,7 @@ class DCSEnv(DistractingEnv):
             self._env.physics.forward()
         time_step = self._env.step(action)
         terminated = self._env._reset_next_step  # only lqr ends by itself
-        return flatten(time_step.observation), time_step.reward, terminated, False, {}
+        return NamedState.of(time_step.observation), time_step.reward, terminated, False, {}
 
     def _make_offscreen(self) -> Offscreen:
         models = dict.fromkeys([*self.renders, *[MASK] * self.masks], self.model)
@@ -85,7 +116,10 @@ class DCSEnv(DistractingEnv):
         if self._orbits:
             self._camera_walk = CameraWalk(rng, scales.camera_scale, offset, offset - distance * backward)
         else:
-            self._camera_walk = CameraWalk(rng, scales.camera_scale, distance * LEVEL[:, 2], np.zeros(3), sinks=True)
+            # One that the floor would stop stays above its own pose, or a narrow view would lose the agent.
+            lowest = data.cam_xpos[index, 2] - distance * up[2] * np.pi / 2 * scales.camera_scale
+            sinks = lowest > MIN_CAMERA_HEIGHT or self.version == 1
+            self._camera_walk = CameraWalk(rng, scales.camera_scale, distance * LEVEL[:, 2], np.zeros(3), sinks)
         self._moving.append(self._camera_walk)
 
     def _draw(self) -> dict[str, np.ndarray]:
@@ -100,7 +134,7 @@ class DCSEnv(DistractingEnv):
             self.model.mat_rgba[:], self.model.geom_rgba[:] = colors
             if self.masks:
                 if masks is None or self._camera_walk:  # from one place, both renders see the same of the agent
-                    masks = self._masks(*self._offscreen.draw_segments())
+                    masks = self._masks(self._draw_segments())
                 result |= {f"{render}/{name}": mask[::-1].copy() for name, mask in masks.items()}
             data.cam_xpos[index], data.cam_xmat[index] = plain
         return result

@@ -9,7 +9,6 @@ import contextlib
 import importlib.util
 import io
 import sys
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -19,8 +18,9 @@ from common.cli import UserError
 from common.sim.base import DistractingEnv
 from common.sim.composited import DMWEnv, GymEnv
 from common.sim.control_suite import DCSEnv
-from common.sim.distractors import DistractorConfig, check_clips
+from common.sim.distractors import DistractorConfig
 from common.sim.rendering import import_simulator
+from common.sim.user_code import SeededGenerators, blaming
 from common.tasks import NAMED_TASKS, get_task, gymnasium_specs, rollout_steps
 
 SUITES = {"dcs": DCSEnv, "dmw": DMWEnv, "gym": GymEnv}
@@ -30,13 +30,17 @@ def register(env: str, module: str | None) -> None:
     """Imports what registers a Gymnasium environment. module: --env-module of the command, never a stored name."""
     if module:
         name, path = module, Path(module)
+        folders = []
         if path.suffix == ".py" and path.is_file():
-            name = path.stem
-            sys.path.insert(0, str(path.absolute().parent))
+            name, folders = path.stem, [str(path.absolute().parent)]
+        sys.path[:0] = folders
         try:
-            importlib.import_module(name)
-        except (ImportError, TypeError) as error:  # the latter is for a name that begins with a dot
-            raise UserError(f"--env-module {module} cannot be imported ({error})") from error
+            with blaming(f"--env-module {module} cannot be imported"), SeededGenerators(0):
+                importlib.import_module(name)
+        finally:  # workers inherit the path, and must find our own packages first
+            for folder in folders:
+                sys.path.remove(folder)
+                sys.path += [folder] * (folder not in sys.path)
     if env not in NAMED_TASKS | gymnasium_specs() and importlib.util.find_spec("gymnasium_robotics"):
         with contextlib.redirect_stderr(io.StringIO()):  # it prints a note on its releases
             import_simulator("gymnasium_robotics")
@@ -47,6 +51,25 @@ def make_env(env: str, env_module: str | None = None, **options: Any) -> Distrac
     register(env, env_module)
     task = get_task(env)
     return SUITES[task.suite](task, **options)
+
+
+def stored_options(meta: dict[str, Any]) -> dict[str, Any]:
+    """The options of `make_env` that a dataset's meta.json fixes, apart from its distractors and episodes."""
+    return {
+        "quality": meta["quality"],
+        "image_size": meta["image_size"],
+        "camera": tuple(meta.get("camera", ())),
+        "agent": tuple(meta.get("agent", ())),
+        "action_repeat": meta.get("action_repeat", 1),
+        "version": meta.get("simulator_version", 1),
+    }
+
+
+def require_module(meta: dict[str, Any], env_module: str | None) -> None:
+    if meta.get("env_module") and not env_module:
+        raise UserError(
+            f"{meta['env']} is your own environment; for its rollouts add --env-module {meta['env_module']}"
+        )
 
 
 def make_test_env(
@@ -61,10 +84,7 @@ def make_test_env(
 
     clips_dir: where the clips are now; None: where they were.
     """
-    if meta.get("env_module") and not env_module:
-        raise UserError(
-            f"{meta['env']} is your own environment; for its rollouts add --env-module {meta['env_module']}"
-        )
+    require_module(meta, env_module)
     has_own_clips = meta["backgrounds"] not in ("davis", "synthetic")
     split = meta.get("rollout_clips", "test")  # evaluate.py --as-authors sets it
     names = meta.get("clips", {})
@@ -83,27 +103,16 @@ def make_test_env(
         split=split,
         renders=(render,),
         masks=masks,
-        quality=meta["quality"],
         distractors=distractors,
-        image_size=meta["image_size"],
         max_steps=max_steps or rollout_steps(meta["env"], meta),
         listed=listed,
         at_most=bool(listed),
-        camera=tuple(meta.get("camera", ())),
-        agent=tuple(meta.get("agent", ())),
+        **stored_options(meta),
     )
     seen = [clip.path for clip in env.clips if clip.name in names.get("train", ())]
     if seen and has_own_clips and split == "test":
         raise UserError(f"{seen[0]} is a train clip, but its folder has changed since; leave out --num-videos")
     return env
-
-
-def try_env(make: Callable[[], DistractingEnv]) -> str:
-    """Renders a first frame, and returns the renderer's name. UserError if a clip or OpenGL does not work."""
-    with contextlib.closing(make()) as env:
-        check_clips(env.clips)
-        env.reset(seed=0)
-        return env.renderer
 
 
 def stack_rows(rows: list[dict[str, Any]]) -> dict[str, np.ndarray]:

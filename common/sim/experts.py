@@ -8,6 +8,7 @@ build.
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import functools
 import sys
@@ -24,6 +25,7 @@ from common.cli import UserError, refuse_pointer
 from common.installation import import_file
 from common.sim.base import DistractingEnv
 from common.sim.rendering import import_simulator
+from common.sim.user_code import SeededGenerators, blaming
 from common.tasks import TASKS
 
 Expert = Callable[[np.ndarray], np.ndarray]
@@ -75,13 +77,31 @@ class OwnExpert:
     def __init__(self, path: Path, env: DistractingEnv) -> None:
         self.path, self.env = path, env
         sys.path.append(str(path.absolute().parent))  # for the modules beside it
-        self.module = import_file(path)
+        self.generators: contextlib.AbstractContextManager[None] = SeededGenerators(0)
+        with blaming(f"--expert {path} cannot be imported"), self.generators:
+            self.module = import_file(path)
         if not callable(getattr(self.module, "act", None)):
             raise UserError(f"--expert {path} has no function act(state) that returns the action")
-        self.reset = getattr(self.module, "reset", lambda seed: None)
+        self.first_globals = dict(vars(self.module))
+
+    def reset(self, seed: int) -> None:
+        """Without a `reset` of its own, the file's global variables, such as a counter of steps, begin anew."""
+        self.generators = contextlib.nullcontext()
+        if self.env.version > 1:
+            seed %= 2**32  # NumPy's global generator takes no more
+            self.generators = SeededGenerators(seed)
+            if torch := sys.modules.get("torch"):
+                torch.cuda.manual_seed_all(seed)
+        if hasattr(self.module, "reset"):
+            with blaming(f"--expert {self.path}: reset fails"), self.generators:
+                self.module.reset(seed)
+        elif self.env.version > 1:
+            vars(self.module).update(self.first_globals)
 
     def __call__(self, state: np.ndarray) -> np.ndarray:
-        returned, (low, high) = self.module.act(self.env.state), self.env.action_range
+        with blaming(f"--expert {self.path}: act fails"), self.generators:
+            returned = self.module.act(self.env.state)
+        low, high = self.env.action_range
         try:
             action = np.asarray_chkfinite(returned, np.float32).reshape(low.shape)
         except (TypeError, ValueError, RuntimeError):

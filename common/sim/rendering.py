@@ -12,10 +12,10 @@ import os
 import re
 import sys
 import threading
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Literal
-from unittest import mock
 
 import cv2
 import numpy as np
@@ -41,6 +41,19 @@ CONTEXT_CLASSES = {"mujoco.gl_context": "GLContext", "dm_control._render": "Rend
 ENVIRON_LOCK = threading.RLock()  # imports and the start of OpenGL change os.environ for a moment
 
 
+@contextlib.contextmanager
+def with_variable(name: str, value: str) -> Iterator[None]:
+    """Sets one environment variable for a while. Others that are set meanwhile, as by an import, stay."""
+    before = os.environ.get(name)
+    os.environ[name] = value
+    try:
+        yield
+    finally:
+        os.environ.pop(name, None)
+        if before is not None:
+            os.environ[name] = before
+
+
 def import_simulator(name: str) -> ModuleType:
     """A package of the simulators, imported so that it does not start OpenGL.
 
@@ -51,7 +64,7 @@ def import_simulator(name: str) -> ModuleType:
     with ENVIRON_LOCK:
         if name not in sys.modules:
             pending = CONTEXT_CLASSES.keys() - sys.modules.keys()
-            with mock.patch.dict(os.environ, MUJOCO_GL="disable"):
+            with with_variable("MUJOCO_GL", "disable"):
                 importlib.import_module(name)
             for module in pending & sys.modules.keys():
                 setattr(sys.modules[module], CONTEXT_CLASSES[module], functools.partial(late_context, module))
@@ -83,7 +96,7 @@ def start_opengl(backend: str, size: int) -> Any:
     make_context = type("GLContext", (opengl.GLContext,), {"__del__": lambda context: None})
     is_first = backend == "egl" and opengl.EGL_DISPLAY is None  # a process keeps its first display
     if is_first and "MUJOCO_EGL_DEVICE_ID" not in os.environ and (gpu := training_device()):
-        with contextlib.suppress(Exception), mock.patch.dict(os.environ, MUJOCO_EGL_DEVICE_ID=gpu):
+        with contextlib.suppress(Exception), with_variable("MUJOCO_EGL_DEVICE_ID", gpu):
             return make_context(size, size)
         opengl.EGL_DISPLAY = None  # which did not start
     return make_context(size, size)
@@ -201,17 +214,18 @@ class Offscreen:
             scene.flags[mujoco.mjtRndFlag.mjRND_IDCOLOR] = 1
         return scene
 
-    def update_terrain(self) -> None:
-        """Takes over the height fields, which a reset may have changed."""
-        for name, model in self.models.items():
-            for number in range(model.nhfield):
-                mujoco.mjr_uploadHField(model, self.contexts[name], number)
+    def draw(self, name: str, without: Iterable[int] = ()) -> np.ndarray:
+        """A model in the present state: uint8 (H, W, 3) with the lowest row first, overwritten by the next call.
 
-    def draw(self, name: str) -> np.ndarray:
-        """A model in the present state: uint8 (H, W, 3) with the lowest row first, overwritten by the next call."""
+        without: the segments of `draw_segments` to leave out.
+        """
         scene, pixels = self.scenes[name], self._pixels[name]
         category = mujoco.mjtCatBit.mjCAT_ALL.value
+        if self._view.trackbodyid >= 0:  # MuJoCo would lag behind the body, by as much as the earlier frames decide
+            self._view.lookat = self._data.subtree_com[self._view.trackbodyid]
         mujoco.mjv_updateScene(self.models[name], self._data, self._visual_option, None, self._view, category, scene)
+        for segment in without:
+            scene.geoms[segment - 1].type = HIDDEN
         if self._backdrops is None:
             self._render(name)
         else:
@@ -255,16 +269,21 @@ class Offscreen:
             geom.type = kind
         return depth
 
-    def draw_segments(self) -> tuple[np.ndarray, list[tuple[int, int]]]:
+    def draw_segments(self, without: Iterable[int] = ()) -> tuple[np.ndarray, list[tuple[int, int]]]:
         """The segment of each pixel, int (H, W) with the lowest row first; and of each segment the object's (mjtObj,
         id), (-1, -1) for nothing."""
-        segments = self.draw(MASK)[..., :2].view("<u2")[..., 0].astype(int)  # blue is 0 below 65,536 geoms
+        segments = self.draw(MASK, without)[..., :2].view("<u2")[..., 0].astype(int)  # blue is 0 below 65,536 geoms
         scene = self.scenes[MASK]
         objects = [(-1, -1)] * (scene.ngeom + 1)
         for geom in scene.geoms[: scene.ngeom]:
             if geom.segid >= 0:
                 objects[geom.segid + 1] = (geom.objtype, geom.objid)
         return segments, objects
+
+    def opacities(self) -> np.ndarray:
+        """The opacity of each segment that `draw_segments` has last returned."""
+        scene = self.scenes[MASK]
+        return np.array([1, *(geom.rgba[3] for geom in scene.geoms[: scene.ngeom])])
 
     def close(self) -> None:
         """Free the OpenGL context and all in it."""

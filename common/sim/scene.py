@@ -11,6 +11,11 @@ from common.cli import UserError
 from common.sim.rendering import mujoco
 
 TRANSMISSION = mujoco.mjtTrn
+WRAP = mujoco.mjtWrap
+CAMERA_MODE = mujoco.mjtCamLight
+GEOM, SITE, SKIN, FLEX, TENDON = (
+    getattr(mujoco.mjtObj, f"mjOBJ_{name}").value for name in ("GEOM", "SITE", "SKIN", "FLEX", "TENDON")
+)
 
 
 def body_names(model: Any, bodies: np.ndarray) -> str:
@@ -26,15 +31,44 @@ def mocap_welds(model: Any) -> list[list[int]]:
     return [pair for both in pairs for pair in (both, both[::-1]) if model.body_mocapid[pair[0]] >= 0]
 
 
-def actuated_body(model: Any, kind: int, target: int) -> int:
-    """A body that an actuator with this transmission moves."""
+def tendon_bodies(model: Any, tendon: int) -> list[int]:
+    """The bodies of a tendon's joints or sites."""
+    owners = {WRAP.mjWRAP_JOINT.value: model.jnt_bodyid, WRAP.mjWRAP_SITE.value: model.site_bodyid}
+    path = slice(model.tendon_adr[tendon], model.tendon_adr[tendon] + model.tendon_num[tendon])
+    return [owners[kind][each] for kind, each in zip(model.wrap_type[path], model.wrap_objid[path]) if kind in owners]
+
+
+def flex_bodies(model: Any, flex: int) -> list[int]:
+    """The bodies of a flex's vertices, or of the nodes between which they are interpolated."""
+    vertices = model.flex_vertbodyid[model.flex_vertadr[flex] :][: model.flex_vertnum[flex]]
+    return [*vertices[vertices >= 0], *model.flex_nodebodyid[model.flex_nodeadr[flex] :][: model.flex_nodenum[flex]]]
+
+
+def actuated_bodies(model: Any, kind: int, targets: np.ndarray) -> list[int]:
+    """The bodies on which an actuator with this transmission acts. Some may be fixed, as a cable's anchor is."""
     if kind == TRANSMISSION.mjTRN_TENDON:
-        first = model.tendon_adr[target]
-        owners = model.jnt_bodyid if model.wrap_type[first] == mujoco.mjtWrap.mjWRAP_JOINT else model.site_bodyid
-        return owners[model.wrap_objid[first]]
+        return tendon_bodies(model, targets[0])
     if kind in (TRANSMISSION.mjTRN_JOINT, TRANSMISSION.mjTRN_JOINTINPARENT):
-        return model.jnt_bodyid[target]
-    return target if kind == TRANSMISSION.mjTRN_BODY else model.site_bodyid[target]
+        return [model.jnt_bodyid[targets[0]]]
+    if kind == TRANSMISSION.mjTRN_SLIDERCRANK:
+        return list(model.site_bodyid[targets])
+    return [targets[0] if kind == TRANSMISSION.mjTRN_BODY else model.site_bodyid[targets[0]]]
+
+
+def is_movable(model: Any) -> np.ndarray:
+    """bool (bodies,): those that a joint or a mocap body moves. Many have neither of their own, only their parent."""
+    return (model.body_weldid != 0) | (model.body_mocapid[model.body_rootid] >= 0)
+
+
+def can_touch(model: Any) -> np.ndarray:
+    """bool (bodies,): those in a tree that collides with anything. The others may only mark a goal or a command."""
+    colliding = model.geom_bodyid[(model.geom_contype | model.geom_conaffinity) != 0]
+    return np.isin(model.body_rootid, model.body_rootid[colliding])
+
+
+def physical_bodies(model: Any) -> np.ndarray:
+    """bool (bodies,): the movable ones, except mocap bodies that are only markers."""
+    return (model.body_weldid != 0) | (is_movable(model) & can_touch(model))
 
 
 def agent_bodies(model: Any, names: Sequence[str] = ()) -> np.ndarray:
@@ -43,15 +77,38 @@ def agent_bodies(model: Any, names: Sequence[str] = ()) -> np.ndarray:
     choices = ", ".join(filter(None, known[1:]))
     if unknown := {*names} - {*known[1:]}:
         raise UserError(f"--agent {min(unknown)}: the task's bodies are {choices}")
-    driven = [actuated_body(model, *each) for each in zip(model.actuator_trntype, model.actuator_trnid[:, 0])]
-    driven += [body for _, body in mocap_welds(model)]
-    is_agent = np.isin(known, names) if names else np.isin(np.arange(model.nbody), model.body_rootid[driven])
+    driven = [
+        body for each in zip(model.actuator_trntype, model.actuator_trnid) for body in actuated_bodies(model, *each)
+    ]
+    driven += [body for pair in mocap_welds(model) for body in pair]
+    driven = driven or [*np.flatnonzero(model.body_mocapid >= 0)]
+    roots = model.body_rootid[np.intersect1d(driven, np.flatnonzero(physical_bodies(model))).astype(int)]
+    is_agent = np.isin(known, names) if names else np.isin(np.arange(model.nbody), roots)
     is_agent[0] = False
     for body in range(1, model.nbody):  # parents come first
         is_agent[body] |= is_agent[model.body_parentid[body]]
     if not is_agent.any():
         raise UserError(f"no actuator moves a body; name the agent's with --agent, of {choices}")
     return is_agent
+
+
+def owners(model: Any, is_agent: np.ndarray, is_object: np.ndarray) -> dict[int, np.ndarray]:
+    """For each kind of thing that MuJoCo draws, the body to which each one belongs.
+
+    A flex or a tendon spans several bodies, and belongs to an object if it has one, or else to the agent. Sites on the
+    agent, such as the colored balls in a robot's fingers, hide pixels of its geoms, so they count too.
+    """
+
+    def owner(bodies: list[int]) -> int:
+        return max(bodies, key=lambda body: (is_object[body], is_agent[body]))
+
+    return {
+        GEOM: model.geom_bodyid,
+        SITE: model.site_bodyid,
+        SKIN: model.skin_bonebodyid[model.skin_boneadr],
+        FLEX: np.array([owner(flex_bodies(model, flex)) for flex in range(model.nflex)]),
+        TENDON: np.array([owner(tendon_bodies(model, tendon)) for tendon in range(model.ntendon)]),
+    }
 
 
 def camera_names(model: Any) -> list[str]:
@@ -69,13 +126,23 @@ def model_camera(model: Any, name: str) -> Any:
     return view
 
 
-def free_camera(model: Any, settings: Mapping[str, Any]) -> Any:
+def following_cameras(model: Any, is_agent: np.ndarray) -> list[str]:
+    """The names of the cameras that move along with the agent, and then of those that turn toward it."""
+    moves = np.isin(model.cam_mode, [CAMERA_MODE.mjCAMLIGHT_TRACK.value, CAMERA_MODE.mjCAMLIGHT_TRACKCOM.value])
+    turns = model.cam_mode >= CAMERA_MODE.mjCAMLIGHT_TARGETBODY.value
+    groups = moves & is_agent[model.cam_bodyid], turns & is_agent[model.cam_targetbodyid]
+    return [camera_names(model)[number] for group in groups for number in np.flatnonzero(group)]
+
+
+def free_camera(model: Any, settings: Mapping[str, Any], tracked_body: int = 0) -> Any:
     """The MjvCamera with which Gymnasium shows a model, given some of lookat, distance, azimuth and elevation."""
     data, view = mujoco.MjData(model), mujoco.MjvCamera()
     mujoco.mj_kinematics(model, data)
     view.lookat, view.distance = np.median(data.geom_xpos, axis=0), model.stat.extent
     for name in settings.keys() & {"lookat", "distance", "azimuth", "elevation"}:
         setattr(view, name, settings[name])
+    if tracked_body > 0:
+        view.type, view.trackbodyid = mujoco.mjtCamera.mjCAMERA_TRACKING, tracked_body
     return view
 
 
@@ -83,15 +150,15 @@ def is_fixed(model: Any, view: Any) -> bool:
     """Whether a camera stands still in the world."""
     number = view.fixedcamid
     if number < 0:
-        return True
-    return (
-        model.cam_mode[number] == mujoco.mjtCamLight.mjCAMLIGHT_FIXED
-        and not model.body_weldid[model.cam_bodyid[number]]
-    )
+        return view.trackbodyid < 0
+    return model.cam_mode[number] == CAMERA_MODE.mjCAMLIGHT_FIXED and not is_movable(model)[model.cam_bodyid[number]]
 
 
 def describe_camera(model: Any, view: Any) -> str:
     """A camera as --camera takes it, and the model's others."""
-    names, pose = camera_names(model), (*view.lookat, view.distance, view.azimuth, view.elevation)
-    chosen = names.pop(view.fixedcamid) if view.fixedcamid >= 0 else " ".join(f"{number:.3g}" for number in pose)
+    names = camera_names(model)
+    pose = [f"{number:.3g}" for number in (*view.lookat, view.distance, view.azimuth, view.elevation)]
+    if view.trackbodyid >= 0:
+        pose[:3] = [model.body(view.trackbodyid).name or str(view.trackbodyid)]
+    chosen = names.pop(view.fixedcamid) if view.fixedcamid >= 0 else " ".join(pose)
     return chosen + (f" (others: {', '.join(names)})" if names else "")

@@ -17,7 +17,7 @@ import pandas as pd
 from common.arguments import field_name
 from common.cli import UserError
 from common.starter import is_other_starter
-from common.tasks import TASKS, has_paper_episodes, is_meta_world
+from common.tasks import TASKS, TRIVIAL_POLICIES, has_paper_episodes, is_meta_world
 from lamtools.experiments.paper import DCS, DMW, paper_value, suite_of
 from lamtools.experiments.records import Line, dataset_settings, with_commands_in_code
 from trained.score_folder import SETTING
@@ -44,19 +44,32 @@ def masks_of(line: Line) -> str:
     return "" if line.get("external") else "GT" if source == "gt" else source
 
 
+def score_of(env: str, policy: dict[str, Any]) -> float | None:
+    """The paper's score, for which a return needs episodes of the paper's length. On a user's task it is the data's."""
+    if env not in TASKS:
+        return policy.get("normalised_data")
+    has_score = "success_rate" in policy if is_meta_world(env) else policy.get("normalised_paper") is not None
+    return TASKS[env].paper_score(policy) if has_score else None
+
+
+def trivial_scores(env: str, policy: dict[str, Any]) -> dict[str, dict[str, Any]]:
+    """The metrics of zero and of random actions that stand among a policy's, by the names of their rows."""
+    scores = {}
+    for name in TRIVIAL_POLICIES:
+        if metrics := {key.removeprefix(f"{name}_"): policy[key] for key in policy if key.startswith(f"{name}_")}:
+            scores[name.replace("_", " ")] = metrics | {"score": score_of(env, metrics)}
+    return scores
+
+
 def policies_of(line: Line) -> dict[int, dict[str, Any]]:
-    """The metrics of each label budget. The score is the paper's: a return needs episodes of the paper's length."""
+    """The metrics of each label budget."""
     policies = {}
     for name, policy in line.items():
         if name.startswith("policy-") and (labels := name.removeprefix("policy-")).isdigit():
-            env = line["env"]
-            has_score = "success_rate" in policy if is_meta_world(env) else policy.get("normalised_paper") is not None
-            score = TASKS[env].paper_score(policy) if has_score else None
-            if env not in TASKS:  # a user's task
-                score = policy.get("normalised_data")
+            scores = {"score": score_of(line["env"], policy), "trivial": trivial_scores(line["env"], policy)}
             actions = line.get(f"decoder-{labels}") or line.get(f"idm-{labels}", {})
             errors = {f"action_{key}": value for key, value in actions.items() if key in ("nmse", "nmse_reason")}
-            policies[int(labels)] = policy | errors | {"labels": int(labels), "score": score}
+            policies[int(labels)] = policy | errors | scores | {"labels": int(labels)}
     return policies
 
 

@@ -10,6 +10,7 @@ import numpy as np
 import pandas as pd
 
 from common.intervals import mean_interval
+from common.run.closing import nmse_warning
 from lamtools.experiments.paper import SUITES
 from lamtools.experiments.rows import EARLIER_CODE
 
@@ -77,6 +78,20 @@ def suite_means(values: pd.DataFrame) -> pd.DataFrame:
                 shared = dict(zip(keys, key), env=env, paper=part.groupby("env").paper.first().mean(skipna=False))
                 means += [shared | {"seed": seed, "value": value} for seed, value in seeds.items()]
     return pd.DataFrame(means)
+
+
+def with_trivial_policies(runs: pd.DataFrame) -> pd.DataFrame:
+    """The runs, and below them a row for zero and one for random actions, where a dataset records their scores."""
+    rows: list[dict[str, Any]] = []
+    seen: dict[tuple[str, str], list[dict]] = {}
+    for run in runs.to_dict("records"):
+        scores, known = run.get("trivial"), seen.setdefault((run["env"], run["render"]), [])
+        if isinstance(scores, dict) and scores and scores not in known:
+            note = f" (dataset of {run['label']})" if known else ""
+            shared = {"env": run["env"], "render": run["render"], "seed": 0}
+            rows += [shared | metrics | {"label": label + note} for label, metrics in scores.items()]
+            known.append(scores)
+    return pd.DataFrame([*runs.to_dict("records"), *rows]) if rows else runs
 
 
 def values_of(runs: pd.DataFrame, metrics: Sequence[str], with_means: bool = False) -> pd.DataFrame:
@@ -197,7 +212,7 @@ def footnotes(runs: pd.DataFrame) -> list[str]:
     lines = []
     for run in runs.to_dict("records"):
         reasons = {name.removesuffix("_reason"): run[name] for name in run if name.endswith("_reason")}
-        remarks = [run.get("warning"), *run["line"].get("dead", {}).values()]
+        remarks = [run.get("warning"), nmse_warning(run), *run["line"].get("dead", {}).values()]
         if isinstance(warning := run.get("nmse_paper_episodes_warning"), str):
             remarks.append(f"on the paper's episodes, {warning}")
         remarks += [f"{name} was not measured: {why}" for name, why in reasons.items() if isinstance(why, str)]
@@ -215,7 +230,7 @@ def footnotes(runs: pd.DataFrame) -> list[str]:
 def summary(runs: pd.DataFrame, caption: str, spread: Spread = "ci95") -> str:
     """A table in Markdown for each task, with each row's metrics, controls and cost."""
     parts = []
-    values = values_of(runs, [metric for metric in METRICS if metric != "normalised_data"])
+    values = values_of(with_trivial_policies(runs), [metric for metric in METRICS if metric != "normalised_data"])
     for task, part in values.groupby("task", observed=True):
         if part.metric.eq("success_rate").any():  # episodes end on success, so a better policy can have a lower return
             is_the_score = part.metric.eq("score")

@@ -8,15 +8,18 @@ from types import SimpleNamespace
 
 import gymnasium
 import numpy as np
+import own_tasks
 import pytest
 import research
 from checkout import ROOT
 
+import make_dataset
 import make_masks
-from common import missing_data
+from common import evaluation, missing_data
 from common.cli import UserError, read_json
 from common.data import Dataset
 from common.evaluation import normalised
+from common.run.closing import closing_lines
 from common.sim.envs import make_env
 from common.sim.experts import expert_for
 from lamtools.segmentation.student import Student, save_student
@@ -50,6 +53,7 @@ gymnasium.register("lab/Pole-v0", "my_env:Pole", max_episode_steps=30)
 
 def python(command):
     gc.collect()  # a refused run's lock
+    make_dataset.make_player.cache_clear()  # as in a new process
     research.python(command)
 
 
@@ -77,7 +81,8 @@ def workspace(tmp_path, monkeypatch):
 
     monkeypatch.setattr(missing_data, "run_script", distill)
     yield
-    gymnasium.registry.pop("lab/Pole-v0", None)
+    for name in ("lab/Pole-v0", "Mine-v0"):
+        gymnasium.registry.pop(name, None)
 
 
 @pytest.mark.slow
@@ -90,13 +95,15 @@ def test_the_manuals_two_commands_give_a_score_without_the_expert(capsys):
     policy, test_set = result["policy-20"], Dataset("data", "cartpole-swingup", "test")
     assert policy["normalised_data"] == pytest.approx(policy["return"] / (test_set.load("reward").sum() / 2))
     assert policy["normalised_paper"] is None and "success_rate" not in policy
-    assert "of the dataset's expert" in capsys.readouterr().out
+    assert re.search(r"of the dataset's expert; zero actions get \d+ \(.*; random actions get", capsys.readouterr().out)
+    floor = test_set.meta["baselines"]["random_actions"]["return"] / (test_set.load("reward").sum() / 2)
+    assert policy["random_actions_normalised_data"] == pytest.approx(floor)
     assert result["args"]["laptop"] and result["args"]["pretrain_encoder"] and not result["args"]["policy_mask"]
 
     python(f"evaluate.py {folder} --probes")
     python("make_figures.py")
-    (row,) = (line for line in capsys.readouterr().out.splitlines() if line.startswith("| MaskLAM"))
-    assert f" {policy['normalised_data']:.2f} " in row
+    rows = {line.split()[1]: line for line in capsys.readouterr().out.splitlines() if line.startswith("| ")}
+    assert f" {policy['normalised_data']:.2f} " in rows["MaskLAM"] and f" {floor:.2f} " in rows["random"]
 
 
 def test_the_manuals_policy_swings_the_pole_up():
@@ -129,12 +136,14 @@ def test_only_the_same_expert_resumes_and_only_if_the_command_names_it():
         make("--env cartpole-swingup")
     Path("elsewhere").mkdir()
     Path("my_policy.py").rename("elsewhere/my_policy.py")
-    Path("my_policy.py").write_text("raise AssertionError")
-    for flags, cause in {"--expert my_policy.py": "expert_sha256 was", "--expert random": "expert was"}.items():
+    Path("my_policy.py").write_text(POLICY.replace("0.4 * x", "0.8 * x"))
+    causes = {"--expert my_policy.py": r"my_policy\.py no longer gives .* action is", "--expert random": "expert was"}
+    for flags, cause in causes.items():
         with pytest.raises(UserError, match=cause):
             make(f"--env cartpole-swingup {flags}")
     with pytest.raises(UserError, match="files are missing"):
         python(f"{TRAIN} {TINY}")
+    Path("elsewhere/my_policy.py").write_text(f"# A comment changes nothing.\n{POLICY}")
     make("--env cartpole-swingup --expert elsewhere/my_policy.py")
     assert shard.read_bytes() == before
 
@@ -160,6 +169,10 @@ def test_random_actions_and_the_choices_of_a_begun_dataset_are_repeated():
         ("def act(state): return [float('nan')]", "finite numbers"),
         ("def act(state): return [0.0], None", "finite numbers"),
         ("def act(state): pass", "not None"),
+        ("def act(state):\n    return gian", r"act fails in \S*bad.py, line 2 \(NameError: name 'gian'"),
+        ("def act(state): ...\ndef reset(seed): 1 / 0", r"reset fails in \S*bad.py, line 2 \(ZeroDivisionError"),
+        ("import sys; sys.exit(2)", r"cannot be imported in \S*bad.py, line 1 \(SystemExit"),
+        ("def act(state:", r"cannot be imported \(SyntaxError: .*bad.py, line 1"),
     ],
 )
 def test_a_bad_expert_is_named_before_anything_is_written(text, message):
@@ -218,6 +231,44 @@ def test_an_own_environment_is_imported_only_by_a_flag(real_processes):
         with pytest.raises(UserError, match="--env-module"):
             python(command)
     assert not Path("imported").exists()
+
+
+@pytest.mark.slow
+def test_a_task_may_be_corrected_until_it_has_a_shard_and_then_not_even_during_training(monkeypatch):
+    def train():
+        python(f"lapo.py --env Mine-v0 --env-module my_env.py {TINY}")
+
+    def edit(reward):
+        own_tasks.write(methods=f"reward = lambda self: {reward}")
+
+    flags = "--env Mine-v0 --env-module my_env.py --expert random --action-repeat 2 --action-noise 0.1"
+    for reward in (2, 1):
+        for shard in Path("data").rglob("*.h5"):
+            shard.unlink()
+        edit(reward)
+        make(flags)
+        test_set = Dataset("data", "Mine-v0", "test")
+        assert test_set.meta["baselines"]["zero_actions"]["return"] == 20 * reward == test_set.load("reward").sum() / 2
+    edit(3)
+    for command in (train, lambda: make(flags)):
+        with pytest.raises(UserError, match=r"of my_env\.py no longer gives .* reward is 6 at step 0, and was 2"):
+            command()
+    assert not [*Path("runs").rglob("*.pt")]
+    check = evaluation.check_rollouts
+    monkeypatch.setattr(evaluation, "check_rollouts", lambda *args: (check(*args), edit(3)))
+    edit(1)
+    with pytest.raises(UserError, match="reward is 6"):
+        train()
+    monkeypatch.setattr(evaluation, "check_rollouts", check)
+    edit(1)
+    train()
+    assert only_run("lapo")[1]["policy-20"]["return"] == 20
+
+
+def test_an_nmse_above_chance_gets_a_warning():
+    for nmse, is_warned in {0.9: False, 1.2: True}.items():
+        lines = closing_lines(Path("."), {"trained": {"nmse": nmse}, "untrained": {"nmse": 1.3}})
+        assert any(line.startswith("warning: the NMSE is above 1") for line in lines) == is_warned
 
 
 @pytest.mark.parametrize(

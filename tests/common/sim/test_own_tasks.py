@@ -78,7 +78,7 @@ def test_the_mask_is_where_the_frame_changes_without_the_agent(name, agent, obje
 def test_the_rule_finds_the_robot_of_every_task_of_meta_world():
     for name in (name for name, task in NAMED_TASKS.items() if task.suite == "dmw"):
         env = make_env(name, renders=())
-        assert scene.body_names(env.model, env._agent_bodies) == "base" and env._object_bodies.any(), name
+        assert scene.body_names(env.model, env._agent_bodies) == "base" and env.object_bodies.any(), name
 
 
 def test_a_fixed_camera_stays_fixed_while_it_walks():
@@ -89,6 +89,11 @@ def test_a_fixed_camera_stays_fixed_while_it_walks():
             assert columns[0] + 10 < columns[1]
             assert not np.array_equal(left["clean/mask"], left["distractor/mask"])
             np.testing.assert_array_equal(*(each["distractor/observation"][:20] for each in (left, right)))
+
+
+def test_a_narrow_view_from_near_the_floor_keeps_the_agent_while_it_walks():
+    with small_env("stacker-stack_2", renders=("distractor",)) as env:
+        assert all(env.reset(seed=seed)[0]["distractor/mask"].sum() > 30 for seed in range(12))
 
 
 @pytest.mark.parametrize("name", ["reacher-easy", "fish-upright"])
