@@ -24,6 +24,7 @@ from common.installation import SCRIPTS, import_file
 from common.limits import COUNT_OR_ZERO, TRAINING_RANGES, check_name, check_number
 from common.masks import unpack_masks
 from common.run import format_metrics, origin, without_nan
+from common.run.closing import nmse_warning
 from common.run.folder import shorten
 from common.run.inputs import data_digests
 from common.run.settings import difference
@@ -144,6 +145,8 @@ class Scorer:
         """Prints metrics, and records them under a key of result.json."""
         metrics = without_nan(metrics)
         print(f"{key}: {format_metrics(metrics)}", flush=True)
+        if warning := nmse_warning(metrics):
+            print(f"warning: {warning}", flush=True)
         if self.folder:
             self.folder.record(key, stage, metrics, origin(Path(__file__), self.device) | {"code": self.code})
         return metrics
