@@ -2,15 +2,42 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import io
+from collections.abc import Collection, Mapping
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
+import numpy as np
+import torch
 from torch import nn, optim
-from torch.optim.lr_scheduler import LRScheduler
 from torch.optim.optimizer import register_optimizer_step_pre_hook
+from torch.utils._pytree import tree_map_only
 
 from common.cli import UserError
+
+
+def plain_state(owner: Any) -> Any:
+    """A `state_dict` whose NumPy scalars, such as a learning rate from `np.cos`, are Python's, so that it loads."""
+    state = owner.state_dict()
+    return state if isinstance(owner, nn.Module) else tree_map_only(np.generic, lambda number: number.item(), state)
+
+
+def check_extras(extras: Mapping[str, Any]) -> None:
+    """UserError for an object with which a checkpoint could not be written, or would not open."""
+    for name, extra in extras.items():
+        try:
+            torch.save(plain_state(extra), file := io.BytesIO())
+            file.seek(0)
+            torch.load(file, map_location="cpu", weights_only=True)
+        except Exception as error:  # its type depends on the object
+            cause = "needs a state_dict() of only tensors, numbers and strings, which may be in lists and dicts"
+            raise UserError(f'extras["{name}"] of Progress, a {type(extra).__name__}, {cause}') from error
+
+
+def holds_state(saved: Any, optimizer: optim.Optimizer) -> bool:
+    """Whether an object is this optimizer, or a wrapper that saves its state, as Lookahead does."""
+    states = saved.state_dict().get("state", {}).values() if isinstance(saved, optim.Optimizer) else ()
+    return saved is optimizer or any(state is next(iter(optimizer.state.values())) for state in states)
 
 
 class OptimizerWatch:
@@ -39,12 +66,12 @@ class OptimizerWatch:
 
     def unsaved_part(self, optimizer: optim.Optimizer) -> tuple[str, str] | None:
         """What the checkpoints lack of an optimizer's work, and a name for the object that has it."""
-        if optimizer.state and not any(each is optimizer for each in self.saved):
+        if optimizer.state and not any(holds_state(each, optimizer) for each in self.saved):
             return "state", "optimizer"
         weights = {weight for each in self.saved if isinstance(each, nn.Module) for weight in each.parameters()}
         if not all(weights.issuperset(group["params"]) for group in optimizer.param_groups):
             return "weights outside the model", "network"
-        is_scheduled = "initial_lr" in optimizer.param_groups[0]  # torch's schedulers add this key
-        if is_scheduled and not any(isinstance(each, LRScheduler) for each in self.saved):
+        is_scheduled = hasattr(optimizer.step, "_wrapped_by_lr_sched")  # by torch; "initial_lr" is also set by hand
+        if is_scheduled and not any(getattr(each, "optimizer", None) is optimizer for each in self.saved):
             return "schedule", "scheduler"
         return None
