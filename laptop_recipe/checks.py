@@ -26,18 +26,17 @@ class Checks:
     def check_networks(self, run: Run, model: nn.Module, policy: nn.Module) -> None:
         """UserError if a stage that has yet to begin would train our network in place of an edited one."""
         args, begun = run.args, {stage.partition("-")[0] for stage in run.result.get("stages", {})}
-        if "lam" not in begun:
-            for name, network in model.named_modules():
-                substitute = vars(network).get("substitute")
-                if substitute and not substitute.paper.matches(substitute.replaced):
-                    way_on = f"construct yours in LatentActionModel, as `self.{name} = ...` without `networks`"
-                    raise refusal(run, name, way_on)
-        if args.stages == "all" and "policy" not in begun:
-            substitute = vars(policy).get("substitute")
-            if substitute or args.decode_first:
-                if not signatures.POLICY.matches(substitute.replaced if substitute else type(policy)):
-                    way_on = "keep the paper's Encoder as the policy, and edit the recipe's HistoryPolicy"
-                    raise refusal(run, "policy", way_on)
+        for path, network in model.named_modules():
+            substitute = vars(network).pop("substitute", None)  # a network that kept it could not be pickled
+            if substitute and "lam" not in begun and not substitute.paper.matches(substitute.replaced):
+                name = path.partition(".")[0]
+                way_on = f"construct yours in LatentActionModel, as `self.{name} = ...` without `networks`"
+                raise refusal(run, name, way_on)
+        substitute = vars(policy).pop("substitute", None)
+        if args.stages == "all" and "policy" not in begun and (substitute or args.decode_first):
+            if not signatures.POLICY.matches(substitute.replaced if substitute else type(policy)):
+                way_on = "keep the paper's Encoder as the policy, and edit the recipe's HistoryPolicy"
+                raise refusal(run, "policy", way_on)
 
 
 class WarpChecks(Checks):

@@ -296,6 +296,19 @@ def test_an_unused_function_and_other_names_change_nothing(train):
     assert train("--laptop") == plain
 
 
+def test_the_recipes_networks_can_be_pickled(train):
+    edit("mine.py", "    run.close()", '    torch.save(model.idm, "idm.pt")\n    run.close()')
+    train("--laptop")
+    assert type(torch.load("idm.pt", weights_only=False)) is networks.FrameCodes
+
+
+def test_the_added_terms_take_networks_that_are_called_with_keywords(train):
+    plain = train("--laptop --part-motion --predict-mask 1")
+    edit("mine.py", "self.idm(window)", "self.idm(window=window)")
+    edit("mine.py", "self.fdm(window, z)", "self.fdm(z=z, window=window)")
+    assert train("--laptop --part-motion --predict-mask 1") == plain
+
+
 def test_a_run_says_which_defaults_its_preset_has_changed(train, capsys):
     edit("mine.py", "lam_lr: float = 6e-4", "lam_lr: float = 3e-4")
     train("--laptop --idm-scale 2")
