@@ -139,7 +139,9 @@ def stored_episodes(path: Path, render: str) -> dict[int, Episode]:
 
 def changed_picture(env: DistractingEnv, episode: Episode, seed: int, with_masks: bool) -> str:
     """What has changed in an episode's first frame, beyond the edges in which renderers differ; or nothing."""
-    now = {name.removeprefix("clean/"): array for name, array in env.reset(seed=seed)[0].items()}
+    env.reset(seed=seed)
+    observation, segments = env.inspect()
+    now = {name.removeprefix("clean/"): array for name, array in observation.items()}
     kinds, neighbours = ("mask", "object"), np.ones((3, 3), np.uint8)
     masks = {kind: now[kind].astype(np.uint8) for kind in kinds if kind in now}
     stored = {kind: np.unpackbits(episode[kind]).reshape(env.size, env.size) for kind in kinds if kind in episode}
@@ -147,6 +149,7 @@ def changed_picture(env: DistractingEnv, episode: Episode, seed: int, with_masks
     allowed = CHANGED_PIXELS * shown.sum() + 2
     darkest, brightest = (bound(now["observation"], neighbours).astype(int) for bound in (cv2.erode, cv2.dilate))
     excess = np.maximum(darkest - episode["observation"], episode["observation"] - brightest).max(2)
+    excess[segments.masked != segments.solid] = 0  # a stored frame may show its clip through a translucent object
     if (excess[shown] > COLOR_TOLERANCE).sum() > allowed:
         return "its first frame shows the agent or the objects in other places or colors"
     if not with_masks:

@@ -63,6 +63,13 @@ def test_a_comment_and_another_renderers_edges_are_no_edit():
     replay.check_resume(SHARD, "my_env.py", "random", None)
 
 
+def test_a_clip_behind_a_glass_object_is_no_edit():
+    write(SCENE + '<body pos=".6 0 .3"><freejoint/><geom type="box" size=".25 .25 .3" rgba=".6 .8 1 .3"/></body>')
+    store(arguments(renders=("distractor",)))
+    replay.check_environment(FOLDER, "my_env.py")
+    replay.check_resume(SHARD, "my_env.py", "random", None)
+
+
 def test_pushes_and_noise_are_replayed():
     args = arguments(
         "cheetah-run", expert="student", pushes=2.0, action_noise=0.2, episode_length=150, renders=("clean",)
