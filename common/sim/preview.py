@@ -12,7 +12,7 @@ from common.sim import scene
 from common.sim.base import DistractingEnv
 from common.sim.episodes import Episode, play
 from common.sim.experts import Expert
-from common.sim.replay import Replay
+from common.sim.replay import COLOR_TOLERANCE, Replay
 
 EPISODES = (3, 12)  # at least and at most; between them they end after STEPS, unless all are alike
 STEPS = 1000
@@ -21,6 +21,7 @@ EMPTY_TO_WARN, EMPTY_TO_REFUSE = 0.05, 0.25  # shares of the frames that lack th
 AGENT_PIXELS, OBJECT_PIXELS = 10, 4  # fewer show hardly any motion
 VISIBLE = 0.02  # the share of a frame below which the distractor or the scenery counts as absent
 FAINT = 0.1  # the share of a frame below which the distractor hardly distracts
+STRAY_PIXELS = 2  # that rounding may change between two drawings of one state
 CAMERA_FLAGS = "--camera NAME, --camera BODY DISTANCE AZIMUTH ELEVATION to follow a body, or X Y Z in place of BODY"
 
 
@@ -30,6 +31,7 @@ class Frame(NamedTuple):
     distracted: float  # the share of the pixels that the distractors change
     scenery: float  # the share of the pixels that show what stands still
     look: np.ndarray  # the positions, and the sums of the clean frame's rows for whatever else may change
+    picture: np.ndarray  # the clean frame
 
 
 def measure(env: DistractingEnv) -> Frame:
@@ -49,6 +51,7 @@ def measure(env: DistractingEnv) -> Frame:
         distracted=(clean != observation["distractor/observation"]).any(2).mean(),
         scenery=is_scenery.mean(),
         look=np.concatenate([*poses, clean.sum(1)], axis=None),
+        picture=clean,
     )
 
 
@@ -62,11 +65,23 @@ def play_some(
     episodes: dict[int, Episode] = {}
     for seed in seeds:
         episodes[seed] = play(env, expert, seed, *noise)
+        for step in np.flatnonzero(~np.isfinite(episodes[seed]["reward"]))[:1]:
+            raise UserError(
+                f"{env.task.name} gives the reward {episodes[seed]['reward'][step]} at step {step}, so its episodes "
+                "would have no score; make every reward finite"
+            )
         states = [episode["state"] for episode in episodes.values()]
         is_enough = sum(map(len, states)) >= STEPS and count_distinct(states) == len(states)
         if len(episodes) >= EPISODES[not is_enough]:
             break
     return episodes
+
+
+def unrepeatable(env: DistractingEnv, difference: str) -> UserError:
+    return UserError(
+        f"The same seed gives other episodes of {env.task.name}: {difference}. The environment must draw from "
+        "self.np_random, and its reset must restore all that earlier episodes have changed"
+    )
 
 
 def film(replay: Replay, count: int) -> list[Frame]:
@@ -85,11 +100,15 @@ def film(replay: Replay, count: int) -> list[Frame]:
             "reset(seed) that clears its memory and seeds its own random generators"
         )
     if difference.array:
-        raise UserError(
-            f"The same seed gives other episodes of {replay.env.task.name}: {difference.description}. The environment "
-            "must draw from self.np_random, and its reset must restore all that earlier episodes have changed"
-        )
+        raise unrepeatable(replay.env, difference.description)
     return frames
+
+
+def check_first_frame(env: DistractingEnv, seed: int, first: Frame) -> None:
+    """UserError if a seed now begins with another picture. States do not tell of colors, lights and cameras."""
+    again = env.reset(seed=seed)[0]["clean/observation"].astype(int)
+    if (changed := (np.abs(again - first.picture).max(2) > COLOR_TOLERANCE).sum()) > STRAY_PIXELS:
+        raise unrepeatable(env, f"{changed} pixels of the first frame differ")
 
 
 def check_motion(episodes: list[Episode], films: list[list[Frame]]) -> Iterator[str]:
@@ -166,5 +185,7 @@ def preview(
     for seed, episode in reversed(episodes.items()):
         replay = Replay(drawn, episode, seed, None if films else make_expert(drawn), noise)
         films.append(film(replay, FRAMES // len(episodes)))
+    for seed, frames in zip(episodes, reversed(films)):
+        check_first_frame(drawn, seed, frames[0])
     frames = [frame for frames in films for frame in frames]
     return [*check_view(drawn, frames, needs_distractor), *check_motion([*episodes.values()], films)]

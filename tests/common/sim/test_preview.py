@@ -19,6 +19,8 @@ WELD = '<equality><weld body1="hand" body2="block" solref="1 1"/></equality>'
 NO_NOISE = "begin = lambda self: None"
 UNSEEDED = "def begin(self): self.data.qpos[0] = np.random.default_rng().random()"
 COUNTING = "count = 0\ndef begin(self): self.count += 1; self.data.qpos[0] = self.count / 100"
+RECOLORED = "def begin(self): self.model.geom_rgba[1, :3] = np.random.default_rng().random(3)"
+DRIFTING_CAMERA = "def begin(self): self.model.cam_pos[0, 0] += self.np_random.uniform(0, 0.03)"
 TWO_STARTS = "def begin(self): self.data.qpos[0] = self.np_random.integers(2) / 10"
 GLOBAL_NOISE = """
 def begin(self): self.data.qpos[0] = np.random.uniform(-0.2, 0.2)
@@ -44,6 +46,9 @@ def preview(task, expert, **flags):
         ({"methods": NO_NOISE, "rest": MOTORS.replace('"10"', '"0"')}, None, {}, "the actions move nothing"),
         ({"methods": UNSEEDED}, None, {}, r"same seed gives other episodes of Mine-v0: state\[0\]"),
         ({"methods": COUNTING}, None, {}, "same seed gives other episodes of Mine-v0"),
+        ({"methods": RECOLORED}, None, {}, "same seed gives other episodes .* pixels of the first frame"),
+        ({"methods": DRIFTING_CAMERA}, None, {}, "same seed gives other episodes .* pixels of the first frame"),
+        ({"methods": "reward = lambda self: np.nan if self.data.time > 0.1 else 1"}, None, {}, "reward nan at step 2"),
         ({}, "import numpy\nact = lambda _: numpy.random.default_rng().random(2)", {}, r"expert's .* reset\(seed\)"),
         ({"rest": MOTORS.replace('ctrlrange="-1 1"', "", 1)}, None, {}, r"actions \[0\] .* no range.* ctrlrange"),
     ],
