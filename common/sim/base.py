@@ -17,8 +17,8 @@ from common.tasks import Task
 
 # A dataset of an own task records this as `simulator_version`, and is resumed and rolled out as it was made.
 # 1: the user's code gets seeds of 64 bits, the global generators are not seeded, the only following camera is `track`,
-# back faces and translucent things hide what lies behind them, and a camera's walk may end on the floor. The paper's
-# tasks are the same in both versions.
+# back faces and translucent things hide what lies behind them, a marker that is welded by sites is drawn, and a
+# camera's walk may end on the floor. The paper's tasks are the same in both versions.
 VERSION = 2
 OPAQUE = 0.8  # the opacity from which a thing hides what lies behind it
 Step = tuple[Any, float, bool, bool, dict[str, Any]]  # state, reward, terminated, truncated, info

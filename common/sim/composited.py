@@ -16,7 +16,7 @@ from common.sim import scene
 from common.sim.assets import UPLOADS
 from common.sim.base import OPAQUE, DistractingEnv, Segments, Step, flatten
 from common.sim.rendering import MASK, Offscreen, import_simulator, mujoco
-from common.sim.user_code import SeededGenerators
+from common.sim.user_code import SeededGenerators, blaming
 from common.tasks import gymnasium_specs
 
 STOCK_PACKAGES = ("gymnasium.", "gymnasium_robotics.")
@@ -180,12 +180,12 @@ class GymEnv(CompositedEnv):
         # A user's code may pass its seed to a generator that takes only 32 bits.
         is_stock = str(spec.entry_point).startswith(STOCK_PACKAGES) and not spec.additional_wrappers
         self._seed_type = np.uint64 if is_stock or self.version == 1 else np.uint32
-        try:
-            with self._seeded_generators(0):
+        with blaming(f"{self.task.name} does not start"), self._seeded_generators(0):
+            try:
                 self._env: Any = gymnasium.make(spec, -1, disable_env_checker=True)
-        except (gymnasium.error.Error, ImportError) as error:
-            cause = " ".join(str(error).split())
-            raise UserError(f"{self.task.name} does not start ({cause}); if it is not on MuJoCo, {way_out}") from error
+            except (gymnasium.error.Error, ImportError) as error:
+                cause = f"{self.task.name} does not start ({' '.join(str(error).split())})"
+                raise UserError(f"{cause}; if it is not on MuJoCo, {way_out}") from error
         envs, space = nested_envs(self._env), self._env.action_space
         simulated = [env for env in envs if isinstance(getattr(env, "model", None), mujoco.MjModel)]
         self._simulated: Any = next((env for env in simulated if hasattr(env, "data")), None)
@@ -201,12 +201,12 @@ class GymEnv(CompositedEnv):
         self.action_range = np.stack([space.low, space.high]).astype(float)
         is_agent = scene.agent_bodies(self.model, self.agent)
         is_marker = ~is_agent & ~scene.physical_bodies(self.model)
-        for mocap, _ in scene.mocap_welds(self.model):  # its marker would give the action away
+        for mocap, _ in scene.mocap_welds(self.model, self.version > 1):  # its marker would give the action away
             geoms = (self.model.geom_bodyid == mocap) & is_marker[mocap] & (self.model.geom_group < DRAWN_GROUPS)
             self.hidden_bodies += [mocap] * bool((self.model.geom_rgba[geoms, 3] >= OPAQUE).any())
             self.model.geom_group[geoms] = DRAWN_GROUPS
         self.view = self._choose_view(self._own_view(envs if self.version > 1 else envs[:1], is_agent))
-        with self._seeded_generators(0):
+        with blaming(f"{self.task.name}: reset fails"), self._seeded_generators(0):
             return len(flatten(self._env.reset(seed=0)[0]))
 
     def _seeded_generators(self, seed: int) -> contextlib.AbstractContextManager[None]:
@@ -236,15 +236,16 @@ class GymEnv(CompositedEnv):
     def _reset_physics(self, seed: np.random.SeedSequence) -> Any:
         own_seed = int(seed.generate_state(1, self._seed_type)[0])
         self._generators = self._seeded_generators(int(seed.spawn(1)[0].generate_state(1)[0]))
-        with self._generators:
+        with blaming(f"{self.task.name}: reset fails"), self._generators:
             state, _ = self._env.reset(seed=own_seed)
         if self._simulated.model is not self.model:
             raise UserError(f"{self.task.name} builds a new model at each reset; record it, and see import_data.py")
         return state
 
     def _step_physics(self, action: np.ndarray) -> Step:
-        with self._generators:
+        with blaming(f"{self.task.name}: step fails"), self._generators:
             state, reward, terminated, truncated, info = self._env.step(action.astype(self._env.action_space.dtype))
+            reward = float(np.squeeze(reward))
         success = info.get("is_success", info.get("success"))
         return state, reward, bool(terminated), bool(truncated), {} if success is None else {"success": bool(success)}
 

@@ -38,6 +38,9 @@ class NamedState(np.ndarray):
     def __getitem__(self, key: Any) -> Any:
         return self.observations[key] if isinstance(key, str) else self.view(np.ndarray)[key]
 
+    def __contains__(self, key: Any) -> bool:
+        return key in (self.observations if isinstance(key, str) else self.view(np.ndarray))
+
     def __array_wrap__(self, array: Any, context: Any = None, return_scalar: bool = False) -> Any:
         """What is computed from a state is a plain array or number."""
         return array[()] if return_scalar else array

@@ -24,10 +24,12 @@ def body_names(model: Any, bodies: np.ndarray) -> str:
     return ", ".join(model.body(body).name or f"body {body}" for body in roots) or "none"
 
 
-def mocap_welds(model: Any) -> list[list[int]]:
-    """The pairs of a mocap body and the body that it drags along."""
-    is_weld = (model.eq_type == mujoco.mjtEq.mjEQ_WELD) & (model.eq_objtype == mujoco.mjtObj.mjOBJ_BODY)
-    pairs = np.stack([model.eq_obj1id, model.eq_obj2id], axis=1)[is_weld].tolist()
+def mocap_welds(model: Any, with_sites: bool = True) -> list[list[int]]:
+    """The pairs of a mocap body and the body that it drags along. with_sites: also of welds that name two sites."""
+    is_weld, ends = model.eq_type == mujoco.mjtEq.mjEQ_WELD, np.stack([model.eq_obj1id, model.eq_obj2id], axis=1)
+    pairs = ends[is_weld & (model.eq_objtype == mujoco.mjtObj.mjOBJ_BODY)].tolist()
+    if with_sites:
+        pairs += model.site_bodyid[ends[is_weld & (model.eq_objtype == SITE)]].tolist()
     return [pair for both in pairs for pair in (both, both[::-1]) if model.body_mocapid[pair[0]] >= 0]
 
 

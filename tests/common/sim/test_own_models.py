@@ -148,6 +148,29 @@ def test_the_camera_and_time_step_of_an_inner_environment_count_and_follow_at_on
         assert env.state[0] > 2 and (env.step(np.zeros(2))[0]["clean/mask"] != first["clean/mask"]).sum() < 5
 
 
+def test_a_marker_that_is_welded_by_sites_is_hidden_except_in_earlier_datasets():
+    marker = PADDLE.replace("<geom", '<site name="grip"/><geom contype="0" conaffinity="0"')
+    weld = '<equality><weld site1="hook" site2="grip"/></equality>'
+    write(FLOOR + CAMERA + block('<site name="hook"/>') + marker, MOTORS + weld)
+    for version, is_drawn in ((2, False), (1, True)):
+        with make_dataset.env_of(arguments(), version=version) as env:
+            assert colored(env.reset(seed=0)[0]["clean/observation"], 1).any() == is_drawn
+
+
+@pytest.mark.parametrize(
+    ("method", "cause"), [("__init__", " does not start"), ("begin", ": reset fails"), ("reward", ": step fails")]
+)
+def test_an_environment_that_raises_gives_its_file_and_line(method, cause):
+    write(methods=f"def {method}(self): 1 / 0")
+    with pytest.raises(UserError, match=rf"Mine-v0{cause} in .*my_env\.py, line \d+ \(ZeroDivisionError"):
+        baseline_scores(own_env(renders=()), seed=0)
+
+
+def test_a_reward_may_be_an_array_of_one_number():
+    write(methods="reward = lambda self: np.ones(1)")
+    assert baseline_scores(own_env(renders=()), seed=0)["zero_actions"]["return"] == 6
+
+
 def test_an_environment_leaves_the_callers_global_generator_alone():
     write(methods="def begin(self): self.data.qpos[0] = np.random.random()")
     np.random.seed(3)
@@ -160,6 +183,7 @@ def test_an_expert_of_the_control_suite_reads_the_state_by_name_or_as_a_vector()
     vector, state = env.reset(seed=0)[0]["state"], env.state
     own = env._env.task.get_observation(env._env.physics)
     assert [*state.keys()] == [*own] == ["orientations", "height", "velocity"] and state["height"] == own["height"]
+    assert "height" in state and "width" not in state and vector[0] in state
     np.testing.assert_array_equal(state, vector, strict=True)
     assert state[0] == np.float32(own["height"]) and isinstance(state.sum(), np.float32)
     assert type(vector) is type(state[1:]) is type(2 * state) is np.ndarray
