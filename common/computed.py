@@ -17,18 +17,9 @@ from tqdm import tqdm
 from common.advice import duration
 from common.cli import UserError, atomic_path, require_room, writing
 from common.data import Batch
-from common.locks import lock
+from common.locks import wait_for_lock
 
 LOG_SECONDS = 60  # between two lines of progress, where no terminal shows a bar
-
-
-def lock_of(path: Path) -> BinaryIO:
-    name = path.with_name(f".{path.stem}.lock")
-    try:
-        return lock(name, wait=False)
-    except BlockingIOError:
-        print(f"{path}: waiting for the run that writes it", flush=True)
-        return lock(name, wait=True)
 
 
 @dataclass
@@ -63,7 +54,7 @@ class ComputedArrays:
         """The arrays in a file. If it is missing, one process writes it while the others wait."""
         try:
             if not path.exists():
-                with lock_of(path):
+                with wait_for_lock(path.with_name(f".{path.stem}.lock"), f"{path}: waiting for the run that writes it"):
                     if not path.exists():
                         with atomic_path(path) as temporary, open(temporary, "wb") as file:
                             self.write(file, path.parent)

@@ -28,3 +28,12 @@ def lock(path: Path, *, wait: bool) -> BinaryIO:
         print(f"{path} cannot be locked ({error.strerror}); continuing without a lock", flush=True)
     _held[path.resolve()] = file
     return file
+
+
+def wait_for_lock(path: Path, notice: str) -> BinaryIO:
+    """Locks `path`, and prints the notice first if another process holds it."""
+    try:
+        return lock(path, wait=False)
+    except BlockingIOError:
+        print(notice, flush=True)
+        return lock(path, wait=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import io
 from collections.abc import Collection, Mapping
 from typing import Any
@@ -10,6 +11,7 @@ from weakref import WeakKeyDictionary, WeakSet
 import numpy as np
 import torch
 from torch import nn, optim
+from torch.optim.lr_scheduler import LRScheduler
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 from torch.utils._pytree import tree_map_only
 
@@ -38,6 +40,12 @@ def holds_state(saved: Any, optimizer: optim.Optimizer) -> bool:
     """Whether an object is this optimizer, or a wrapper that saves its state, as Lookahead does."""
     states = saved.state_dict().get("state", {}).values() if isinstance(saved, optim.Optimizer) else ()
     return saved is optimizer or any(state is next(iter(optimizer.state.values())) for state in states)
+
+
+def is_scheduled(optimizer: optim.Optimizer) -> bool:
+    """Whether one of torch's schedulers drives an optimizer. ReduceLROnPlateau leaves no mark on it."""
+    schedulers = (each for each in gc.get_objects() if issubclass(type(each), LRScheduler))
+    return any(getattr(scheduler, "optimizer", None) is optimizer for scheduler in schedulers)
 
 
 class OptimizerWatch:
@@ -71,7 +79,6 @@ class OptimizerWatch:
         weights = {weight for each in self.saved if isinstance(each, nn.Module) for weight in each.parameters()}
         if not all(weights.issuperset(group["params"]) for group in optimizer.param_groups):
             return "weights outside the model", "network"
-        is_scheduled = hasattr(optimizer.step, "_wrapped_by_lr_sched")  # by torch; "initial_lr" is also set by hand
-        if is_scheduled and not any(getattr(each, "optimizer", None) is optimizer for each in self.saved):
+        if is_scheduled(optimizer) and not any(getattr(each, "optimizer", None) is optimizer for each in self.saved):
             return "schedule", "scheduler"
         return None

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 import torch
 from torch import nn, optim
-from torch.optim.lr_scheduler import LambdaLR, StepLR
+from torch.optim.lr_scheduler import LambdaLR, ReduceLROnPlateau, StepLR
 
 from common.cli import UserError
 from common.run import read_checkpoint
@@ -69,6 +69,14 @@ def test_each_optimizer_needs_its_own_scheduler_saved(tmp_path):
         return optimizer, {"other": other, "saved": saved}, lambda step: (other.step(), saved.step(), lost.step())
 
     with pytest.raises(UserError, match="steps Adam, and a resumed run would lose that optimizer's schedule"):
+        train(loop, tmp_path / "lam.pt")
+
+
+def test_a_scheduler_that_leaves_no_mark_must_be_saved_too(tmp_path):
+    def loop(optimizer):
+        return optimizer, {}, ReduceLROnPlateau(optimizer).step
+
+    with pytest.raises(UserError, match="would lose that optimizer's schedule"):
         train(loop, tmp_path / "lam.pt")
 
 
