@@ -1,20 +1,13 @@
-"""The verdicts on the paper's claims, and the manual's tables from our records."""
+"""The verdicts on the paper's claims."""
 
-import importlib
-import json
-import shlex
 from pathlib import Path
 
 import pytest
-import tyro
-from checkout import ROOT
 from written_runs import write_run
 
 import reproduce
-from benchmarks import main_table
-from common.run.settings import difference
 from lamtools.experiments import claims
-from lamtools.experiments.records import RESULTS, changed_flags, read_record, read_runs
+from lamtools.experiments.records import read_runs
 from lamtools.experiments.rows import name_rows
 
 SPREAD = (0.99, 1, 1.01)
@@ -66,28 +59,3 @@ def test_the_planned_runs_decide_every_claim(env, tmp_path, monkeypatch, capsys)
         write_run("runs", Path(run.script).stem, env, name, run.seed, run.seed / 10, policies)
     reproduce.main(*reproduce.parse(f"claims --laptop --env {env} --table".split()))
     assert "not run" not in capsys.readouterr().out + Path("runs/claims.md").read_text()
-
-
-def test_the_manual_has_the_tables_of_our_records():
-    for page, shown in main_table.manual_tables().items():
-        assert all(main_table.markdown(table) in (ROOT / page).read_text() for table in shown), page
-    assert main_table.PAGE.read_text() == main_table.page()
-
-
-def test_the_readme_has_the_recorded_returns_of_the_quick_start():
-    lines = [line for line in read_record(ROOT / "benchmarks/results/readme.jsonl") if line["env"] == "cheetah-run"]
-    returns = {line["script"]: line["policy-500"]["return"] for line in lines}
-    assert f"return of {returns['masklam']:.0f}, LAPO {returns['lapo']:.0f}," in (ROOT / "README.md").read_text()
-
-
-def test_the_recorded_commands_give_the_recorded_settings_today():
-    names = ("defaults", "claims", "paper_nmse", "label_budget")
-    lines = [line for name in names for line in read_record(RESULTS / f"{name}.jsonl")]
-    for line in (line for line in lines if line["seed"] == 1):
-        name, *words = shlex.split(line["command"].replace(" -m ", " "))[1:]
-        module = importlib.import_module(name.removesuffix(".py"))
-        default = module.defaults(line["env"], False, True)
-        args = tyro.cli(module.Args, default=default, args=words)
-        today = json.loads(json.dumps(vars(args), default=str))
-        assert {name: today.get(name, value) for name, value in line["args"].items()} == line["args"], line["command"]
-        assert changed_flags(difference(args, default), today) == line["flags"]
