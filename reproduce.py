@@ -178,7 +178,7 @@ def main(args: Args, further: list[str]) -> None:
     if args.slurm is not None:
         return submit_plan(plan.data, plan.groups, args, logs, device)
     run_plan(plan.data, plan.groups, jobs, logs)
-    if args.table or ((args.methods or plan.setup.record) and find_spec("tabulate")):
+    if args.table or ((args.methods or plan.setup.record or plan.setup.is_plain) and find_spec("tabulate")):
         print_tables(args)
     folder = [] if plan.runs_dir == Path("runs") else ["--runs-dir", str(plan.runs_dir)]
     print(f"\nFor LaTeX tables and figures: {python_command('make_figures.py', *folder)}")

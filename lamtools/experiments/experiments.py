@@ -67,7 +67,7 @@ PROBED = replace(PRESETS, record="paper_nmse", has_probes=True)
 LABELS = Setup(label_budget.dataset_flags, "labels", "SAM-distilled", "label_budget", backgrounds="synthetic")
 BENCHMARK = Setup(lambda env: DAVIS_DATA[suite_of(env)], "benchmark", "SAM-distilled", "benchmark", has_probes=True)
 GRID = Setup(lambda env: f"{DAVIS_DATA[suite_of(env)]} --seed 7 {GRID_DATA.get(env, '')}", "grid", "GT", "grid", True)
-STARTER = Setup(lambda env: "--starter", "", "SAM-distilled", "narrow", is_plain=True, as_authors=True)
+STARTER = Setup(lambda env: "--starter", "", "SAM-distilled", is_plain=True, as_authors=True)
 # A dataset cannot get a render later, so the tasks of `clean` always have both.
 OVERNIGHT = Setup(lambda env: DAVIS_DATA[suite_of(env)] + " --renders both" * (env in CLEAN_TASKS), "overnight")
 

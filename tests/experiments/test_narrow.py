@@ -51,6 +51,12 @@ def test_it_takes_the_starter_beside_another_presets_dataset_and_no_preset():
         plan("narrow --laptop")
 
 
+def test_it_prints_the_table_of_its_runs(capsys):
+    write_run("runs", "masklam", "cheetah-run", "starter", 1, 0.321)
+    reproduce.main(*reproduce.parse(["narrow", "--table"]))
+    assert "0.321" in capsys.readouterr().out
+
+
 def test_runs_on_an_earlier_starter_have_their_own_row_even_on_another_task():
     earlier = {"data.starter": True, "data.num_videos": None, "data.quality": "smooth", "data.episode_length": 1000}
     today = earlier | {f"data.{name}": value for name, value in starter_settings("hopper-hop").items()}
