@@ -102,14 +102,20 @@ def test_the_methods_and_the_api_start_without_slow_libraries(tmp_path):
 
 
 @pytest.mark.slow
-def test_imports_change_nothing_in_the_process(tmp_path):
+@pytest.mark.parametrize("mujoco", ["mujoco = None", "import mujoco"], ids=["alone", "after mujoco"])
+def test_imports_change_nothing_in_the_process(mujoco, tmp_path):
+    """The one exception is that torch's DataLoader learns to batch our own type of items."""
     program = f"""
 import importlib, os, resource, signal, sys
 import cv2, matplotlib, sklearn, torch, torchvision  # they set variables of their own
+from torch.utils.data._utils.collate import default_collate_fn_map
+{mujoco}
 
 def state():
     settings = signal.getsignal(signal.SIGINT), matplotlib.get_backend(), torch.get_float32_matmul_precision()
-    return {{*os.environ.items(), *settings, resource.getrlimit(resource.RLIMIT_NOFILE), sys.excepthook}}
+    collating = (pair for pair in default_collate_fn_map.items() if "common.data.Item" not in str(pair[0]))
+    hooks = sys.excepthook, tuple(sys.path), getattr(mujoco, "GLContext", None), *collating
+    return {{*os.environ.items(), *settings, resource.getrlimit(resource.RLIMIT_NOFILE), *hooks}}
 
 signal.signal(signal.SIGINT, signal.default_int_handler)
 resource.setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))

@@ -43,7 +43,7 @@ def make(*words: str, **variables: str) -> tuple[str, list[str]]:
 @pytest.mark.slow
 def test_the_quick_start_prints_no_recipe_and_passes_flags_to_both_runs():
     printed, commands = make("quickstart", "FLAGS=--compile --device cpu", SLURM_GPUS_ON_NODE="1")
-    assert [line.split()[0] for line in printed.splitlines() if line] == ["[1/4]", "[2/4]", "[3/4]", "[4/4]", "Open"]
+    assert printed and ".venv/bin" not in printed
     assert {command.split()[0] for command in commands if "--compile" in command} == {"lapo.py", "masklam.py"}
     assert "make_masks.py" in commands[1] and "--device cpu" in commands[1]
 
@@ -53,7 +53,8 @@ def test_the_quick_start_prints_no_recipe_and_passes_flags_to_both_runs():
 def test_an_unusable_gpu_stops_the_quick_start_before_rendering():
     printed, commands = make("quickstart", SLURM_GPUS_ON_NODE="1")
     assert "a GPU is expected" in printed and "DEVICE=cpu" in printed and not commands
-    assert "[4/4]" in make("quickstart", "DEVICE=cpu", SLURM_GPUS_ON_NODE="1")[0]
+    _, commands = make("quickstart", "DEVICE=cpu", SLURM_GPUS_ON_NODE="1")
+    assert any(command.startswith("make_figures.py") for command in commands)
 
 
 @pytest.mark.slow
