@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pandas as pd
 
+from benchmarks import other_tables
 from common import pictures
 from common.arguments import parse_flags
 from lamtools.experiments import claims, label_budget, plots, tables
@@ -28,10 +29,28 @@ BENCHMARK_ROWS = ["silhouettes", "mask-motion", "DINOv2", "LAPO", "LAOM-Labels",
 BENCHMARK_ROWS += ["LAPO-part-motion", "MaskLAM-part-motion"]
 PAGE = RESULTS / "tables.md"
 INTRODUCTION = (
-    "`python -m benchmarks.main_table` writes this page from the records beside it. "
-    "[The results](../../../docs/results.md) give each table's setup and findings. "
+    "`python -m benchmarks.main_table` writes this page from our records. [The results](../../../docs/results.md) "
+    "and [the benchmarks](../../../benchmarks/README.md) give each table's setup and findings. "
     "Each ± spans a 95% interval over three seeds, and the paper's value is in parentheses."
 )
+# What a reader needs to know about a table, by its title.
+NOTES = {
+    "NMSE": "This is the NMSE on the dataset's own episodes. It can favor LAPO-Slots, whose z spans ten steps and "
+    "whose slot is chosen with true actions.",
+    "Error of the decoded actions": "The policies clone these actions, which come from z at "
+    "[different offsets](../../../docs/laptop.md#stage-1). The error varies widely on the cheetah, which gets stuck "
+    "in two test episodes that one seed's labels never show.",
+    "Score against labels": "A single seed's 20 episodes give an interval of up to ±0.13. The supervised IDM trains "
+    "about as long as MaskLAM's stage 1 and decoder, which is under two epochs of 128,000 labels. A longer schedule "
+    "may help it.",
+    "Claims": "A comparison is a ratio of NMSEs or a difference of scores, with Welch's 95% interval. A match whose "
+    "interval lies between 1 and 1.2 is only *within 20%*. MaskLAM has the simulator's masks (GT), except as "
+    "MaskLAM@SAM-distilled and in the claim on policies, where it has 1,000 or 750 labels, and on the cheetah 20 "
+    "episodes.",
+    "Benchmark: linear probe": "Untrained LAPO and MaskLAM have 0.74 to 1.02.",
+    "Benchmark: counterfactual probe": "The simulator's pose is the true joint positions before and after the action.",
+    **other_tables.NOTES,
+}
 
 
 @dataclass
@@ -84,6 +103,7 @@ def further_tables() -> dict[str, pd.DataFrame]:
         "Claims": claims.verdicts(name_rows([], read_record(RESULTS / "claims.jsonl"))[0], claims.TASKS),
         "Benchmark: linear probe": by_task(probed, "nmse", with_paper=False),
         "Benchmark: counterfactual probe": by_task(probed, "counterfactual_k4", with_paper=False),
+        **other_tables.by_title(),
     }
 
 
@@ -95,8 +115,10 @@ def markdown(table: pd.DataFrame) -> str:
 
 
 def page() -> str:
-    sections = (f"## {title}\n\n{markdown(table)}" for title, table in further_tables().items())
-    return "\n\n".join(["# Tables", INTRODUCTION, *sections]) + "\n"
+    parts = ["# Tables", INTRODUCTION]
+    for title, table in further_tables().items():
+        parts += [f"## {title}", NOTES.get(title, ""), markdown(table)]
+    return "\n\n".join(filter(None, parts)) + "\n"
 
 
 def main(args: Args) -> None:
