@@ -44,11 +44,11 @@ NOTES = {
     "about as long as MaskLAM's stage 1 and decoder, which is under two epochs of 128,000 labels. A longer schedule "
     "may help it.",
     "Claims": "A comparison is a ratio of NMSEs or a difference of scores, with Welch's 95% interval. A match whose "
-    "interval lies between 1 and 1.2 is only *within 20%*. MaskLAM has the simulator's masks (GT), except as "
-    "MaskLAM@SAM-distilled and in the claim on policies, where it has 1,000 or 750 labels, and on the cheetah 20 "
-    "episodes.",
+    "interval lies between 1 and 1.2 is only *within 20%*. Masks are the simulator's (GT) unless marked "
+    "as distilled. The claim on policies has distilled masks, 1,000 or 750 labels, and on the cheetah 20 episodes.",
     "Benchmark: linear probe": "Untrained LAPO and MaskLAM have 0.74 to 1.02.",
-    "Benchmark: counterfactual probe": "The simulator's pose is the true joint positions before and after the action.",
+    "Benchmark: counterfactual probe": "This is the error at k = 4. The simulator's pose is the true joint positions "
+    "before and after the action.",
     **other_tables.NOTES,
 }
 

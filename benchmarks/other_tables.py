@@ -17,7 +17,7 @@ NOTES = {
     "Repeated timings differ by up to a fifth, and memory includes the mapped dataset. The cheetah had "
     "`--eval-episodes 20`; the default of 100 adds about nine core-minutes.",
     "Speed": "`benchmarks.speed` times a small and a large input on one core of an AMD EPYC, with SAM at 256 pixels. "
-    "The rate leaves out a command's start.",
+    "The rate leaves out a command's start of about 3 seconds.",
     "IoU of masks": "This is the mean IoU with the simulator's masks on held-out backgrounds, and its first "
     "percentile. The sample is the first eight frames of four test episodes, which SAM tracks at 512 pixels. Frames "
     "have 64 pixels and `--quality fast`, but push has 128 pixels, and the walker `--quality full`.",
@@ -49,8 +49,8 @@ def minutes() -> pd.DataFrame:
 
 def rates() -> pd.DataFrame:
     rows = read_json(RECORDS / "speed_cpu.json")["rows"]
-    cells = ({"work": name} | speed.cells(sizes, speed.ROWS[name].unit) for name, sizes in rows.items())
-    return pd.DataFrame(cells).fillna("-")
+    cells = pd.DataFrame({"work": name} | speed.cells(sizes, speed.ROWS[name].unit) for name, sizes in rows.items())
+    return cells[["work", "rate", "peak GB"]].dropna()
 
 
 def mask_quality() -> pd.DataFrame:

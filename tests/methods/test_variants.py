@@ -123,8 +123,9 @@ def test_a_loss_that_reads_the_step_compiles_once(train, monkeypatch):
     assert len(graphs) == 1 and [line["beta"] for line in read_metrics(RUN)] == [0, 0.25, 0.5]
 
 
-def test_a_resumed_run_keeps_the_peak_of_each_group(train):
-    apply_example("Gaussian bottleneck")
+@pytest.mark.parametrize("title", ["Gaussian bottleneck", "Second optimizer"])
+def test_a_resumed_run_keeps_the_peak_of_each_group_and_its_extras(title, train):
+    apply_example(title)
     flags = "--quick --lam-updates 4 --checkpoint-minutes 0"
     whole = train(flags)
     assert interrupt_and_resume(train, flags) == whole
