@@ -16,7 +16,8 @@ from lamtools.experiments.records import RESULTS, read_record
 WITH_20_EPISODES = {
     *((script, "cheetah-run") for script in ("masklam", "laom_labels", "laof", "lapo_slots", "idm")),
     *((script, "hopper-hop") for script in ("masklam", "laom_labels", "laof", "lapo_slots", "idm", "bc")),
-    *((script, env) for script in ("masklam", "lapo", "bc") for env in ("walker-run", "humanoid-walk")),
+    *((script, "walker-run") for script in ("lapo", "bc")),
+    *((script, "humanoid-walk") for script in ("masklam", "lapo", "bc")),
 }
 
 
