@@ -1,6 +1,10 @@
 """Films a held-out recording: its frames, their masks, and the actions read from a run's z beside the true ones.
 
-python -m benchmarks.joints RUN --columns 'kRight*' --credit 'Data: ...'
+This makes the README's animation:
+
+    python -m benchmarks.joints runs/masklam/g1/keypoints/seed1 --milliseconds 133 --output docs/g1.gif \
+        --columns 'kRightShoulder*' kRightElbow 'kRightWrist*' kRightHandIndex \
+        --credit 'Data: github.com/YifanTian07/G1-policy-train, © 2026 Yifan Tian, MIT license'
 """
 
 from __future__ import annotations

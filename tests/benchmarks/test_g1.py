@@ -1,25 +1,46 @@
-"""The manual shows the real robot's record."""
+"""The manual shows the real robot's records."""
 
 import pandas as pd
 import pytest
 from checkout import ROOT
 
-from common.cli import read_json
 from lamtools.experiments.records import read_record
 
+PAGE = (ROOT / "docs/videos.md").read_text()
+ARM, HAND = "kRight(?!Hand)", "kRightHand"
+TARGETS = ("action", "4-step change")
 
-@pytest.mark.parametrize("method", ["MaskLAM", "LAPO"])
-def test_the_manuals_figures_are_the_records(method):
-    def cell(errors):
-        seeds = pd.DataFrame(errors).filter(regex="kRight(?!Hand)").mean(axis=1)
-        return f"{seeds.mean():.2f} ({seeds.min():.2f} to {seeds.max():.2f})"
 
-    record, page = read_json(ROOT / "benchmarks/results/g1_cpu.json"), (ROOT / "docs/videos.md").read_text()
-    runs = [record[f"runs/{method.lower()}/g1/keypoints/seed{seed}"] for seed in (1, 2, 3)]
-    probed = [cell([run["trained_columns"][target] for run in runs]) for target in ("action", "4-step change")]
-    decoded = [cell([run["decoded"]["z"][count] for run in runs]) for count in ("1", "3", "10")]
-    assert " | ".join([method, *probed]) in page and " | ".join([f"{method}'s z", *decoded]) in page
-    runs = read_record(ROOT / "benchmarks/results/g1_screen.jsonl")
-    errors = [run["trained_columns"] for run in runs if f"{method.lower()}.py" in run["command"]]
-    composited = [cell([each[target] for each in errors]) for target in ("action", "4-step change")]
-    assert len(errors) == 3 and " | ".join([method, *composited]) in page
+def errors(record, script, probe, columns, target):
+    """Each seed's mean error over these action columns."""
+    runs = [run for run in read_record(ROOT / "benchmarks/results" / record) if f"{script}.py" in run["command"]]
+    assert len(runs) == 3
+    return pd.DataFrame([run[probe][target] for run in runs]).filter(regex=columns).mean(axis=1)
+
+
+@pytest.mark.parametrize(
+    ("row", "script", "probe"),
+    [
+        ("MaskLAM", "masklam", "trained_columns"),
+        ("LAPO", "lapo", "trained_columns"),
+        ("MaskLAM, untrained", "masklam", "untrained_columns"),
+        ("MaskLAM, without the future", "masklam", "trained_columns_without_future"),
+    ],
+)
+def test_the_table_is_the_record(row, script, probe):
+    arm, hand = ([errors("g1.jsonl", script, probe, part, target) for target in TARGETS] for part in (ARM, HAND))
+    cells = [f"{seeds.mean():.2f} ({seeds.min():.2f} to {seeds.max():.2f})" for seeds in arm]
+    assert " | ".join([row, *cells, *(f"{seeds.mean():.2f}" for seeds in hand)]) in PAGE
+
+
+def test_the_record_has_the_tutorials_frame_rate():
+    (fps,) = {run["data"]["fps"] for run in read_record(ROOT / "benchmarks/results/g1.jsonl")}
+    assert f"--fps {fps:g} " in PAGE
+
+
+@pytest.mark.parametrize("target", TARGETS)
+def test_the_gain_under_a_distractor_is_the_records(target):
+    lapo, masklam = (
+        errors("g1_screen.jsonl", script, "trained_columns", ARM, target) for script in ("lapo", "masklam")
+    )
+    assert f"from {lapo.mean():.2f} to {masklam.mean():.2f}" in PAGE
