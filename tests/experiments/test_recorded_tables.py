@@ -16,7 +16,7 @@ from lamtools.experiments.records import RESULTS, read_record
 WITH_20_EPISODES = {
     *((script, "cheetah-run") for script in ("masklam", "laom_labels", "laof", "lapo_slots", "idm")),
     *((script, "hopper-hop") for script in ("masklam", "laom_labels", "laof", "lapo_slots", "idm", "bc")),
-    *((script, "humanoid-walk") for script in ("lapo", "bc")),
+    ("bc", "humanoid-walk"),
 }
 
 
